@@ -1,3 +1,1 @@
-"""The `tallystick network alarms` command: alert definitions, and generators for the Prometheus and
-Alertmanager configuration files.
-"""
+"""The `tallystick network alarms` command."""

@@ -1,44 +1,25 @@
-"""The command `tallystick bank move-database`."""
+"""Moves a stopped bank from SQLite to PostgreSQL, and updates its settings."""
 
 from pathlib import Path
-from typing import Annotated
 
 import msgspec
-import typer
 
-from tallystick.cli.bank.operations import BankFile
-from tallystick.cli.operator_support.options import Json
-from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank.layout import BankFolder, locate_bank_file
+from tallystick.deploy.bank.service_settings import URL_PASSWORD
+from tallystick.deploy.bank.setup_context import read_state
 from tallystick.deploy.settings_edits import apply_edits, read_text_and_values
+from tallystick.services.books.backup.postgres_move import move_to_postgres
 from tallystick.services.personal_data.key_location import key_database_url
 from tallystick.services.runtime.books_config import load_config
 
 
-def move_database(
-    file: BankFile = Path(),
-    to: Annotated[
-        str,
-        typer.Option(
-            metavar="URL", help="An empty PostgreSQL database (default: `database` in bank.toml)."
-        ),
-    ] = "",
-    keys_to: Annotated[
-        str,
-        typer.Option(metavar="URL", help="A separate database for the keys of personal data."),
-    ] = "",
-    as_json: Json = False,
-) -> None:
-    """Move your bank from SQLite to PostgreSQL.
+def move_bank_database(file: Path, to: str, keys_to: str) -> tuple[int, Path | None]:
+    """Return the number of verified rows, and the old file unless the bank had already moved.
 
-    Stop the services first; the node can keep running. The command copies and verifies every row,
-    makes the old database read-only, deletes the old key database and updates your settings. If it
-    is interrupted, run it again.
+    `to` defaults to `database` in `bank.toml`. An interrupted move can be repeated.
     """
-    from tallystick.deploy.bank.setup_context import read_state
-    from tallystick.services.books.backup.postgres_move import move_to_postgres
-
     file = locate_bank_file(file).absolute()
     file.stat()
     folder = BankFolder(file.parent)
@@ -48,15 +29,14 @@ def move_database(
         key_database_url(config),
     )
     if not all(url.startswith(("postgresql://", "postgres://")) for url in (to, keys_to or to)):
-        fail("--to and --keys-to take a URL such as postgresql://USER@HOST/NAME")
+        raise OperationalError("--to and --keys-to take a URL such as postgresql://USER@HOST/NAME")
     store_file, keys_file = (_locate_file(folder, url) for url in (config.database, old_keys))
     if keys_to not in ("", old_keys) and None in (store_file, keys_file):
-        fail("--keys-to applies only while both databases are in SQLite")
+        raise OperationalError("--keys-to applies only while both databases are in SQLite")
     if store_file is None:
         if config.database != to:
-            fail("the bank already uses another PostgreSQL database")
-        print_result(as_json, {"rows": 0, "old_file": None}, "The bank already uses this database.")
-        return
+            raise OperationalError("the bank already uses another PostgreSQL database")
+        return 0, None
     for path in (file, folder.books_config, folder.state_file):
         check_writable(path)
     keys_to = old_keys if keys_file is None else keys_to or to
@@ -66,14 +46,7 @@ def move_database(
     state.settings.setdefault(folder.books_config.name, {})["database"] = to
     write_output(folder.state_file, msgspec.json.format(msgspec.json.encode(state)), private=True)
     _write_url(folder.books_config, "database", to)  # last, because a second run starts from it
-    print_result(
-        as_json,
-        {"rows": row_count, "old_file": str(store_file)},
-        f"The bank now uses PostgreSQL. Rows verified: {row_count:,}.",
-        "Start it with `tallystick bank run`, or with `tallystick bank install` under systemd.",
-        "Run `tallystick bank backup` now, because earlier backups restore only to SQLite.",
-        f"Then delete {store_file}.",
-    )
+    return row_count, store_file
 
 
 def _locate_file(folder: BankFolder, url: str) -> Path | None:
@@ -82,7 +55,5 @@ def _locate_file(folder: BankFolder, url: str) -> Path | None:
 
 
 def _write_url(path: Path, setting: str, url: str | None) -> None:
-    from tallystick.deploy.bank.service_settings import URL_PASSWORD
-
     text = apply_edits(read_text_and_values(path)[0], {setting: url})
     write_output(path, text.encode(), private=URL_PASSWORD.search(url or "") is not None)

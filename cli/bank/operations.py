@@ -1,8 +1,7 @@
-"""The commands `bank run`, `install`, `kubernetes`, `check` and `backup`. None uses a root key."""
+"""The `bank` commands that run, install, check, back up and move a bank. None uses a root key."""
 
 import json
 import os
-import re
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
@@ -12,7 +11,7 @@ import typer
 
 from tallystick.cli.ledger.progress_output import ProgressDisplay
 from tallystick.cli.operator_support.options import Json
-from tallystick.cli.operator_support.output import fail, print_result
+from tallystick.cli.operator_support.output import print_result
 from tallystick.cli.systemd.commands import Print, install_units, require_root
 from tallystick.wallet.core.display_text import escape_controls
 
@@ -43,29 +42,13 @@ def run(
     hangs or has new settings. The command also starts the node, unless it is already running.
     The services write their logs to the `run` subfolder.
     """
-    from tallystick.deploy.bank.instances import DRAIN_DELAY_S, select_instance
-    from tallystick.deploy.bank.restored_folder import prepare_observer
-    from tallystick.deploy.bank.runner import SHUTDOWN_S_MAX, BankRunner
-    from tallystick.server.http.readiness import DRAIN_DELAY_VARIABLE
-    from tallystick.server.process.log_setup import configure_logging
-    from tallystick.server.process.supervisor import Supervisor, run_service
+    from tallystick.deploy.bank.foreground import run_bank
+    from tallystick.deploy.bank.services import find_bank_folder
 
-    folder = _find_bank_folder(file)
-    if selected := select_instance(folder, instance):
-        os.environ.setdefault(DRAIN_DELAY_VARIABLE, str(DRAIN_DELAY_S))
-    if selected is None or selected.node:
-        configure_logging("bank", "warning")  # the default would write to standard output
-        with ProgressDisplay(quiet=False) as display:
-            prepare_observer(folder, _report, display, with_node=with_node)
-    runner = BankRunner(folder, _report, with_node=with_node, instance=selected)
-
-    async def supervise() -> None:
-        await Supervisor().run_task(
-            lambda stop: runner.run(stop, lambda: _announce(folder, selected, as_json)),
-            grace_s=SHUTDOWN_S_MAX,
-        )
-
-    raise typer.Exit(run_service("bank", "warning", supervise))
+    folder = find_bank_folder(file)
+    announce = partial(_announce, folder, as_json=as_json)
+    display = ProgressDisplay(quiet=False)
+    raise typer.Exit(run_bank(folder, instance, _report, display, announce, with_node=with_node))
 
 
 def install(
@@ -92,10 +75,11 @@ def install(
     command again after `bank setup` and after an upgrade.
     """
     from tallystick.deploy.bank.instances import select_instance
+    from tallystick.deploy.bank.services import find_bank_folder
     from tallystick.deploy.bank.units import build_units, check_not_running
 
     require_root(only_print)
-    folder = _find_bank_folder(file)
+    folder = find_bank_folder(file)
     selected = select_instance(folder, instance)
     name = name or (f"{folder.name}-{selected.name}" if selected else folder.name)
     units = build_units(folder, name, Path("/"), with_node=with_node, instance=selected)
@@ -125,12 +109,16 @@ def export_for_kubernetes(
     --move-node option also moves the validator's double-sign guard, so the validator can no longer
     start from its original folder.
     """
-    from tallystick.deploy.kubernetes.export import NODE_ARCHIVE, KubernetesExport, move_node
+    from tallystick.deploy.bank.services import find_bank_folder
+    from tallystick.deploy.kubernetes.export import (
+        NODE_ARCHIVE,
+        KubernetesExport,
+        choose_object_name,
+        move_node,
+    )
 
-    folder = _find_bank_folder(file)
-    name = name or "-".join(re.findall("[a-z0-9]+", folder.name.lower()))
-    if not re.fullmatch("[a-z]([a-z0-9-]{0,36}[a-z0-9])?", name):
-        fail(f"{name!r} is not a valid name; pass a --name like bank-a, of up to 38 characters")
+    folder = find_bank_folder(file)
+    name = choose_object_name(folder, name)
     export = KubernetesExport(folder, name, [path.resolve() for path in mounted or ()])
     export.write(out)
     for warning in (text for secret in export.secrets.values() for text in secret.warnings):
@@ -151,10 +139,11 @@ def check(file: BankFile = Path(), as_json: Json = False) -> None:
     """
     from tallystick.cli.doctor.commands import EXIT_CODES
     from tallystick.deploy.bank.checks import CAPABILITIES, BankChecks
+    from tallystick.deploy.bank.services import find_bank_folder
     from tallystick.deploy.doctor.findings import Verdict
     from tallystick.server.process.log_setup import configure_logging
 
-    folder = _find_bank_folder(file)
+    folder = find_bank_folder(file)
     configure_logging("bank", "error")
     results = BankChecks(folder).collect()
     failing = {
@@ -199,12 +188,49 @@ def backup(
     within 30 days, because they can still decrypt personal data that is erased after the backup.
     """
     from tallystick.deploy.bank.backup import back_up_bank
+    from tallystick.deploy.bank.services import find_bank_folder
 
-    result = back_up_bank(_find_bank_folder(file), to, keys_to, keep)
+    result = back_up_bank(find_bank_folder(file), to, keys_to, keep)
     keys_folder = Path(result.keys, "folder")
     document = {"books": result.books, "ledger": result.ledger, "folder": str(keys_folder)}
     lines = [f"  {name:<8}{path}" for name, path in document.items() if path]
     print_result(as_json, document, "The bank is backed up.", *lines)
+
+
+def move_database(
+    file: BankFile = Path(),
+    to: Annotated[
+        str,
+        typer.Option(
+            metavar="URL", help="An empty PostgreSQL database (default: `database` in bank.toml)."
+        ),
+    ] = "",
+    keys_to: Annotated[
+        str,
+        typer.Option(metavar="URL", help="A separate database for the keys of personal data."),
+    ] = "",
+    as_json: Json = False,
+) -> None:
+    """Move your bank from SQLite to PostgreSQL.
+
+    Stop the services first; the node can keep running. The command copies and verifies every row,
+    makes the old database read-only, deletes the old key database and updates your settings. If it
+    is interrupted, run it again.
+    """
+    from tallystick.cli.bank.database_move import move_bank_database
+
+    row_count, store_file = move_bank_database(file, to, keys_to)
+    if store_file is None:
+        print_result(as_json, {"rows": 0, "old_file": None}, "The bank already uses this database.")
+        return
+    print_result(
+        as_json,
+        {"rows": row_count, "old_file": str(store_file)},
+        f"The bank now uses PostgreSQL. Rows verified: {row_count:,}.",
+        "Start it with `tallystick bank run`, or with `tallystick bank install` under systemd.",
+        "Run `tallystick bank backup` now, because earlier backups restore only to SQLite.",
+        f"Then delete {store_file}.",
+    )
 
 
 def _announce(folder: Path, instance: "InstanceSettings | None", as_json: bool) -> None:
@@ -227,15 +253,3 @@ def _report(message: str) -> None:
     from tallystick.server.process.log_setup import LOG
 
     LOG.write(f"{escape_controls(message)}\n")
-
-
-def _find_bank_folder(file: Path) -> Path:
-    """Return the absolute path of a bank's folder. Fail unless `bank setup` has run in it."""
-    from tallystick.deploy.bank.services import GATEWAY, SETTINGS_FILES
-
-    if not file.exists():
-        fail(f"{file} does not exist; pass your bank.toml, or the folder that contains it")
-    folder = (file if file.is_dir() else file.parent).resolve()
-    if not (folder / SETTINGS_FILES[GATEWAY]).exists():
-        fail(f"{folder} has no {SETTINGS_FILES[GATEWAY]}; run `tallystick bank setup` there first")
-    return folder

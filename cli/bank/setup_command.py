@@ -1,6 +1,7 @@
 """The command `tallystick bank setup`."""
 
 import asyncio
+from collections.abc import Sequence
 from pathlib import Path
 from shlex import quote
 from typing import Annotated, Final
@@ -8,12 +9,24 @@ from typing import Annotated, Final
 import typer
 
 from tallystick.cli.change.commands import confirm_signing
-from tallystick.cli.founding.options import PasswordFile, ask_password, exit_on_error
+from tallystick.cli.founding.options import (
+    PasswordFile,
+    ask_password,
+    build_command_error,
+    exit_on_error,
+)
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import FAILED, INCOMPLETE, CommandError, print_result
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
-from tallystick.deploy.bank.monitoring_setup import share_rules
-from tallystick.deploy.bank.setup_run import Plan, SetupRun, Signing, open_setup
+from tallystick.deploy.bank.reconciliation import (
+    SetupIncomplete,
+    SetupRequest,
+    SetupResult,
+    SetupStatus,
+    reconcile_bank,
+)
+from tallystick.deploy.bank.setup_run import Plan, SetupRun
+from tallystick.deploy.founding.party_folder import KeySigner
 from tallystick.wallet.core.display_text import escape_controls
 
 EXIT_WAITING: Final = 3
@@ -61,37 +74,45 @@ def set_up_bank(
     Exit codes: 0 if the bank is set up, 1 for an error, 3 if signatures or other banks' files are
     still missing. A bad list file is an error, but does not stop a later run's other changes.
     """
+    request = SetupRequest(
+        timeout,
+        password_file,
+        ask_password,
+        is_dry_run=dry_run,
+        reappoints=reappoint,
+        uses_root_keys=root_keys,
+    )
+    status = run_setup(file, request, keystores or (), yes=yes, as_json=as_json)
+    raise typer.Exit(EXIT_WAITING if status.startswith("awaiting") else 0)
+
+
+def run_setup(
+    file: Path, request: SetupRequest, keystores: Sequence[str], *, yes: bool, as_json: bool
+) -> SetupStatus:
+    """Run a set-up at the terminal: show its plan, ask for confirmation, and print the result."""
 
     def report(line: str) -> None:
         typer.echo(escape_controls(line), err=as_json)
 
-    async def run() -> str:
-        async with open_setup(file, password_file, report, ask_password) as setup:
-            if not dry_run:
-                await share_rules(setup.context)
-            plan = await setup.plan(reappoint=reappoint)
-            _show_plan(setup, plan, as_json)
-            status, missing = "planned", plan.missing_banks
-            if not dry_run:
-                if not yes and (plan.unsigned or plan.signed or plan.final):
-                    for warning in (*setup.context.warnings, *setup.context.file.problems):
-                        report(f"warning: {warning}")
-                    confirm_signing()
-                signers = [
-                    WalletOptions(Path(), "", key, password_file).load_signer()
-                    for key in keystores or ()
-                ]
-                with exit_on_error(INCOMPLETE):
-                    status = "awaiting_signatures"
-                    if await setup.apply(Signing(signers, root_keys)):
-                        missing = await setup.wait_for_banks(missing, timeout)
-                        status = "awaiting_banks" if missing else "complete"
-            _show_result(setup, plan, status, missing, as_json)
-            return status
+    def review(setup: SetupRun, plan: Plan) -> list[KeySigner]:
+        _show_plan(setup, plan, as_json)
+        if request.is_dry_run:
+            return []
+        if not yes and (plan.unsigned or plan.signed or plan.final):
+            for warning in (*setup.context.warnings, *setup.context.file.problems):
+                report(f"warning: {warning}")
+            confirm_signing()
+        return [
+            WalletOptions(Path(), "", key, request.password_file).load_signer() for key in keystores
+        ]
 
     with exit_on_error():
-        status = asyncio.run(run())
-    raise typer.Exit(EXIT_WAITING if status.startswith("awaiting") else 0)
+        try:
+            result = asyncio.run(reconcile_bank(file, request, report, review))
+        except SetupIncomplete as incomplete:
+            raise build_command_error(INCOMPLETE, incomplete.cause) from None
+    _show_result(result, as_json)
+    return result.status
 
 
 def _show_plan(setup: SetupRun, plan: Plan, as_json: bool) -> None:
@@ -110,9 +131,8 @@ def _show_plan(setup: SetupRun, plan: Plan, as_json: bool) -> None:
     typer.echo("\n".join(map(escape_controls, (title, *lines, ""))), err=as_json)
 
 
-def _show_result(
-    setup: SetupRun, plan: Plan, status: str, missing: list[str], as_json: bool
-) -> None:
+def _show_result(result: SetupResult, as_json: bool) -> None:
+    setup, plan, status, missing = result
     context = setup.context
     folder, approval_file = context.folder.path, context.folder.approval_file
     is_unsigned = status == "awaiting_signatures"

@@ -1,1 +1,1 @@
-"""The `tallystick network` commands, and key and directory creation for new nodes."""
+"""The `tallystick network` group, and its commands for local test networks."""

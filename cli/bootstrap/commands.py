@@ -1,10 +1,7 @@
 """The commands `tallystick network up`, `init` and `token`."""
 
-import secrets
-import shutil
 import sys
-import time
-from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -14,26 +11,16 @@ from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.options import Json, VoteKey
 from tallystick.cli.operator_support.output import INCOMPLETE, CommandError, fail, print_result
 from tallystick.common.address import format_url_host
-from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError, format_error
 from tallystick.network.proofs.validator_set import MemberSet
-from tallystick.network.wire import bounds
-from tallystick.network.wire.bank_directory import Banks
-from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import (
     EngineName,
     Genesis,
     Parameters,
-    chain_of,
-    genesis_from_json,
     genesis_hash,
 )
-from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.text_checks import is_valid_name
-from tallystick.node.storage.folder_contents import list_user_entries
-from tallystick.node.storage.folder_lock import FolderLock
-from tallystick.wallet.errors import BadFile, WalletError
-from tallystick.wallet.transport.descriptor_file import read_bank_descriptor
+from tallystick.wallet.errors import WalletError
 
 if TYPE_CHECKING:
     from tallystick.deploy.local_network.network_init import CreatedNetwork, NetworkPlan
@@ -135,6 +122,7 @@ def init(
     Use this network only for tests, because anyone with a copy of DIR can forge its receipts at any
     time. To found a network of separate institutions, start with `tallystick network charter`.
     """
+    from tallystick.deploy.local_network.network_folder import create_test_network
     from tallystick.deploy.local_network.network_init import NetworkPlan
 
     if window > validity:
@@ -151,7 +139,7 @@ def init(
         vote_key_uri=vote_key,
         confidential=bool(operators),
     )
-    network = _create_network(plan, force, latest_level)
+    network = create_test_network(plan, force, latest_level)
     _print_created_network(plan, network, as_json)
     if operators and not latest_level and not as_json:
         typer.echo(
@@ -223,37 +211,6 @@ def _print_created_network(plan: "NetworkPlan", network: "CreatedNetwork", as_js
     )
 
 
-def _create_network(plan: "NetworkPlan", force: bool, latest_level: bool) -> "CreatedNetwork":
-    """Create a network's files, or exit with an error and leave none of them."""
-    from tallystick.deploy.local_network.network_init import create_network
-
-    port_count = plan.port_count if plan.confidential else 2 * plan.members + 2
-    if plan.base_port + port_count > 65_536:
-        fail(
-            f"--base-port {plan.base_port} is too high: the network needs "
-            f"{port_count} ports below 65536"
-        )
-    if plan.vote_key_uri and plan.members > 1 and "{name}" not in plan.vote_key_uri:
-        fail("--vote-key must contain {name}, because each validator needs its own key")
-    try:
-        _prepare_folder(plan.folder, force)
-    except OSError as error:
-        fail(f"cannot create the network: {format_error(error)}")
-    try:
-        network = create_network(plan, unix_ms())
-        if latest_level:
-            from tallystick.deploy.local_network.foreground import run_validators
-
-            with run_validators(plan.folder) as runner:
-                runner.raise_to_latest_level()
-    except (OSError, OperationalError, WalletError, KeyboardInterrupt) as error:
-        _remove_created_files(plan.folder)  # so that a retry finds the directory empty
-        if isinstance(error, KeyboardInterrupt):
-            raise
-        fail(f"cannot create the network: {format_error(error)}")
-    return network
-
-
 @network_app.command("up")
 def run_local_network(
     folder: Folder = Path("my-network"),
@@ -273,22 +230,18 @@ def run_local_network(
     every key in one folder.
     """
     from tallystick.deploy.local_network import foreground
-    from tallystick.deploy.local_network.network_init import SETUP_MARKER, NetworkPlan
+    from tallystick.deploy.local_network.network_folder import create_unfinished_network
+    from tallystick.deploy.local_network.network_init import NetworkPlan
 
     if not (folder / "genesis.json").exists():
         members = _count_validators(members, operators)
         plan = NetworkPlan(folder, members, max(members, 2), base_port, confidential=operators > 0)
-        _create_network(plan, force=False, latest_level=False)
-        (folder / SETUP_MARKER).touch()
+        create_unfinished_network(plan)
     try:
-        with foreground.run_validators(folder) as runner:
-            if operators and not runner.is_confidential:
-                fail(f"the network in {folder} is not confidential; specify a new DIR")
-            foreground.finish_setup(runner)
-            books_urls = foreground.start_books_if_installed(runner)
-            stop_requested = foreground.catch_stop_signals()
-            _print_running_network(runner, books_urls, as_json)
-            stop_requested.wait()
+        announce = partial(_print_running_network, as_json=as_json)
+        foreground.run_until_stopped(folder, announce, must_be_confidential=operators > 0)
+    except foreground.NotConfidential as error:
+        fail(f"{error}; specify a new DIR")
     except (OSError, OperationalError, WalletError) as error:
         message = f"cannot run the network in {folder}: {format_error(error)}"
         raise CommandError(INCOMPLETE, message) from None
@@ -338,40 +291,6 @@ def _compute_fault_tolerance(genesis: Genesis) -> tuple[int, int]:
     return len(members) - members.quorum, members.faults if members.engine == "pbft" else 0
 
 
-def _prepare_folder(folder: Path, force: bool) -> None:
-    """Ensure that the directory is empty or absent, or exit with an error. Only files created by an
-    earlier `init` are ever deleted.
-    """
-    if not folder.exists():
-        return
-    if not folder.is_dir():
-        fail(f"{folder} is a file; specify an empty or nonexistent directory")
-    entry_names = {path.name for path in list_user_entries(folder)}
-    if not entry_names:
-        return
-    if "genesis.json" not in entry_names:
-        fail(f"{folder} is not empty: specify another directory")
-    if not force:
-        hint = "add --force to delete it, including its keys and ledgers"
-        fail(f"{folder} is not empty: {hint}")
-    # Locking a data directory fails while its node is running.
-    for data_dir in folder.glob("*/*/data"):
-        FolderLock(data_dir).release()
-    _remove_created_files(folder)
-
-
-def _remove_created_files(folder: Path) -> None:
-    from tallystick.deploy.local_network.network_init import CREATED_PATHS
-
-    for name in CREATED_PATHS:
-        path = folder / name
-        if path.is_dir() and not path.is_symlink():
-            shutil.rmtree(path, ignore_errors=True)
-        else:
-            with suppress(OSError):
-                path.unlink(missing_ok=True)
-
-
 @network_app.command("token")
 def token(
     folder: Folder,
@@ -403,63 +322,16 @@ def token(
     as_json: Json = False,
 ) -> None:
     """Issue an access token signed with the issuer key in DIR, and print it."""
-    from tallystick.deploy.credentials.tokens import (
-        issue_token,
-        load_issuer,
-        validate_token_accounts,
-    )
-    from tallystick.server.auth.tokens import Scope, parse_known_scopes
+    from tallystick.deploy.credentials.token_requests import issue_access_token
 
-    scopes = parse_known_scopes(scope)
-    if len(scopes) != len(set(scope)):
-        valid_scopes = ", ".join(valid_scope.value for valid_scope in Scope)
-        fail(f"--scope must be one of {valid_scopes}; got {', '.join(scope)}")
-    try:
-        accounts = validate_token_accounts(account or [], scopes)
-    except ValueError as error:
-        fail(str(error))
-    if not 1 <= len(subject) <= 128:
-        fail("--subject must be 1 to 128 characters long")
-    genesis = _load_genesis(folder)
-    bank = _resolve_participant(folder, genesis, participant) if participant else None
-    chain = chain_of(genesis_hash(genesis))
-    key = load_issuer(folder / "tokens")
-    expires_s = time.time_ns() // 1_000_000_000 + days * 86_400
-    token_id = secrets.token_hex(16)
-    access_token = issue_token(key, chain, subject, scopes, bank, expires_s, accounts, token_id)
-    document = {
-        "token": access_token,
-        "id": token_id,
+    issued = issue_access_token(folder, subject, scope, participant, days, account or [])
+    document: dict[str, object] = {
+        "token": issued.token,
+        "id": issued.id,
         "subject": subject,
-        "expires_s": expires_s,
-        "participant": bank,
+        "expires_s": issued.expires_s,
+        "participant": issued.bank,
     }
-    if accounts:
-        document["accounts"] = accounts
-    print_result(as_json, document, access_token)
-
-
-def _load_genesis(folder: Path) -> Genesis:
-    path = folder / "genesis.json"
-    try:
-        with path.open("rb") as file:
-            return genesis_from_json(file.read(bounds.GENESIS_FILE_BYTES_MAX + 1))
-    except OSError as error:
-        hint = ""
-        if isinstance(error, FileNotFoundError):
-            hint = ". Was this directory created by `tallystick network init`?"
-        fail(f"{path}: {error.strerror}{hint}")
-    except Refused as refusal:
-        fail(f"{path} is not a genesis file: {refusal.detail}")
-
-
-def _resolve_participant(folder: Path, genesis: Genesis, name_or_id: str) -> ParticipantId:
-    """Return the id of a founder, or of the later bank that owns `folder`."""
-    banks = Banks.of(genesis)
-    with suppress(BadFile):
-        owner = read_bank_descriptor(folder / "descriptor.json", genesis)
-        if name_or_id in (owner.name, str(owner.participant)):
-            return owner.participant
-    if (bank := banks.find(name_or_id)) is None:
-        fail(f"there is no participant {name_or_id!r}; genesis lists {banks.describe()}")
-    return bank.id
+    if issued.accounts:
+        document["accounts"] = issued.accounts
+    print_result(as_json, document, issued.token)

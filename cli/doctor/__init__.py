@@ -1,3 +1,1 @@
-"""The `tallystick doctor` command, which checks a machine and a node's files and reports what the
-operator should fix.
-"""
+"""The `tallystick doctor` command."""

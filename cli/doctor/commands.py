@@ -1,6 +1,5 @@
 """The `tallystick doctor` command."""
 
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated
 
@@ -8,19 +7,9 @@ import typer
 
 from tallystick.cli.operator_support.options import Json, load_node_settings
 from tallystick.cli.operator_support.output import print_result
-from tallystick.deploy.doctor.account_seeds import diagnose_seeds
-from tallystick.deploy.doctor.books_shards import diagnose_shards
-from tallystick.deploy.doctor.clock import diagnose_clock
-from tallystick.deploy.doctor.confidentiality import diagnose_bank_access, diagnose_node_access
-from tallystick.deploy.doctor.disk import diagnose_disk
+from tallystick.deploy.doctor.diagnosis import diagnose_site
 from tallystick.deploy.doctor.findings import Finding, Verdict
-from tallystick.deploy.doctor.id_history import diagnose_id_history
-from tallystick.deploy.doctor.node_files import diagnose_node, read_max_clock_skew_ms
-from tallystick.deploy.doctor.system_resources import diagnose_machine
-from tallystick.deploy.doctor.versions import diagnose_software
 
-DEFAULT_DATA_DIR = Path("/var/lib/tallystick")
-"""The data directory that is checked when no configuration is given."""
 EXIT_CODES = {Verdict.OK: 0, Verdict.ERROR: 1, Verdict.WARNING: 3}
 EARLIER_SEVERITY_NAMES = {Verdict.OK: "ok", Verdict.ERROR: "mend", Verdict.WARNING: "look"}
 """The values of `verdict`, which the JSON output keeps alongside `severity`."""
@@ -62,18 +51,9 @@ def doctor(
     If it finds no cause, run `bank check` for your bank's services, `node check` for a node that
     does not start, or `why-stalled` for payments that do not settle.
     """
-    findings = list(_collect_findings(config))
-    network_path = network or Path("network.json")
-    if bank and token_file is None:
-        folder = network_path if network_path.is_dir() else network_path.parent
-        token_file = folder / "tokens" / f"{bank}.jwt"
-    if network is not None:
-        findings.append(diagnose_shards(network, token_file))
-    if token_file is not None:
-        findings += diagnose_seeds(network_path, token_file)
-        findings.append(diagnose_id_history(network_path, token_file))
-        findings += diagnose_bank_access(network_path, token_file)
-    elif network is not None or config is not None:
+    settings = None if config is None else load_node_settings(config, files=False)
+    findings = diagnose_site(settings, network, bank, token_file)
+    if (network or config) and not (bank or token_file):
         typer.echo(
             "Pass --as or --token-file to also check your root account's seed and keys.", err=True
         )
@@ -94,20 +74,6 @@ def doctor(
     }
     print_result(as_json, document, *map(_format_finding, findings))
     raise typer.Exit(EXIT_CODES[worst_severity])
-
-
-def _collect_findings(config: Path | None) -> Iterator[Finding]:
-    settings = None if config is None else load_node_settings(config, files=False)
-    yield from diagnose_software()
-    yield from diagnose_machine()
-    if settings is None:
-        yield diagnose_clock()
-        yield from diagnose_disk(DEFAULT_DATA_DIR)
-        return
-    yield diagnose_clock(precision_ms=read_max_clock_skew_ms(settings))
-    yield from diagnose_disk(settings.data.resolve())
-    yield from diagnose_node(settings)
-    yield from diagnose_node_access(settings)
 
 
 def _format_finding(finding: Finding) -> str:

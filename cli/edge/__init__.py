@@ -1,3 +1,1 @@
-"""Generates reverse proxy configurations for a network: HAProxy for API clients and nginx for
-browsers.
-"""
+"""The `tallystick network edge` commands."""

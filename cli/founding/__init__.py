@@ -1,1 +1,1 @@
-"""The ceremony in which separate institutions found a network, and in which a bank joins later."""
+"""The `tallystick network` commands of the founding ceremony."""

@@ -1,6 +1,5 @@
 """The commands `tallystick network charter`, `assemble`, `countersign` and `launch`."""
 
-import asyncio
 from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Annotated
@@ -17,17 +16,11 @@ from tallystick.cli.founding.options import (
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import INCOMPLETE, CommandError, fail, print_result
 from tallystick.cli.wallet_support.output import is_interactive
-from tallystick.common.atomic_files import write_output
-from tallystick.common.clock import unix_ms
-from tallystick.common.errors import OperationalError
-from tallystick.deploy.founding.exchange import NETWORK_FILE, find_files_by_format, publish_document
-from tallystick.network.wire.genesis import EngineName, Parameters, genesis_to_json
-from tallystick.network.wire.party_descriptor import format_fingerprint, is_same_fingerprint
+from tallystick.network.wire.genesis import EngineName, Parameters
+from tallystick.network.wire.party_descriptor import format_fingerprint
 from tallystick.wallet.core.display_text import escape_controls
-from tallystick.wallet.transport.network_file import load_genesis
 
 if TYPE_CHECKING:
-    from tallystick.deploy.founding.assembly import Founding
     from tallystick.deploy.founding.party_folder import PartyFolder
 
 Validators = Annotated[
@@ -125,7 +118,8 @@ def write_charter(
     as_json: Json = False,
 ) -> None:
     """Start a new network by writing its terms and founding parties to EXCHANGE/charter.json."""
-    from tallystick.deploy.founding.charter import CharterOptions, build_charter
+    from tallystick.deploy.founding.ceremony import publish_charter
+    from tallystick.deploy.founding.charter import CharterOptions
     from tallystick.deploy.founding.summary import describe_charter
 
     parameters = Parameters(max_validity_ms=validity * 1_000, window_ms=window * 1_000)
@@ -144,13 +138,8 @@ def write_charter(
         confidential=bool(operators),
         time_zone=time_zone,
     )
-    file = exchange / "charter.json"
     with exit_on_error():
-        charter = build_charter(options, unix_ms())
-        exchange.mkdir(parents=True, exist_ok=True)
-        if file.exists() or find_files_by_format(exchange, "charter"):
-            raise OperationalError(f"{exchange} already has a charter; specify a new folder")
-        publish_document(file, charter)
+        charter, file = publish_charter(exchange, options)
     document = {
         "file": str(file),
         "fingerprint": format_fingerprint(charter.digest),
@@ -168,14 +157,11 @@ def assemble(exchange: Exchange, as_json: Json = False) -> None:
 
     The command needs no key and produces the same result for everyone who runs it.
     """
-    from tallystick.deploy.founding.assembly import assemble_founding
+    from tallystick.deploy.founding.ceremony import publish_genesis
     from tallystick.deploy.founding.summary import build_founding_document, describe_founding
-    from tallystick.deploy.onboarding.node_descriptors import encode_json_file
 
     with exit_on_error():
-        founding = assemble_founding(exchange, unix_ms())
-        write_output(exchange / "genesis.json", genesis_to_json(founding.build_genesis()))
-        write_output(exchange / "invitation.json", encode_json_file(founding.build_invitation()))
+        founding = publish_genesis(exchange)
     next_step = f"Send {exchange} to every party. Each then runs `tallystick network countersign`."
     print_result(
         as_json, build_founding_document(founding), *describe_founding(founding), next_step
@@ -198,62 +184,24 @@ def countersign(
     Unless you compare fingerprints, anyone who relayed the files could have replaced a party's keys
     with their own.
     """
-    from tallystick.deploy.founding.assembly import Countersignature
-    from tallystick.deploy.founding.party_folder import PartyFolder, sign_digest
+    from tallystick.deploy.founding.assembly import Founding
+    from tallystick.deploy.founding.ceremony import countersign_founding
+    from tallystick.deploy.founding.party_folder import PartyFolder
     from tallystick.deploy.founding.summary import build_founding_document, describe_founding
 
-    with exit_on_error():
-        party = PartyFolder.load(folder, password_file, ask_password)
-        founding = _assemble_for_party(exchange, party)
+    def review(founding: Founding) -> None:
         must_confirm = not (fingerprint or yes)
         if must_confirm or not as_json:
             typer.echo("\n".join(describe_founding(founding)), err=as_json)
-        if fingerprint and not is_same_fingerprint(founding.fingerprint, fingerprint):
-            raise OperationalError(
-                f"the founding fingerprint is {founding.fingerprint}, not {fingerprint}; compare "
-                "the descriptors' fingerprints with the other parties to find the difference"
-            )
         if must_confirm:
             question = "Has every other party confirmed this founding fingerprint?"
             typer.confirm(question, abort=True, err=True)
-        signatures = sign_digest(founding.digest, party.open_root_keys())
-        file = exchange / f"{party.name}.countersignature.json"
-        countersignature = Countersignature(
-            format="tallystick/countersignature",
-            version=1,
-            party=party.name,
-            founding=founding.digest,
-            signatures=signatures,
-        )
-        publish_document(file, countersignature)
+
+    with exit_on_error():
+        party = PartyFolder.load(folder, password_file, ask_password)
+        founding, file = countersign_founding(party, exchange, fingerprint, review)
     next_step = f"Send {file} to every party. Each then runs `tallystick network launch`."
     print_result(as_json, build_founding_document(founding) | {"file": str(file)}, next_step)
-
-
-def _assemble_for_party(exchange: Path, party: "PartyFolder") -> "Founding":
-    """Assemble the founding, and check it against the party's own descriptor and against the files
-    that `assemble` wrote.
-    """
-    from tallystick.deploy.founding.assembly import assemble_founding
-    from tallystick.deploy.onboarding.node_descriptors import read_invitation
-
-    founding = assemble_founding(exchange, unix_ms())
-    own_copy = party.read_descriptor()
-    published_copy = founding.get_descriptor(party.name)
-    if own_copy.digest != published_copy.digest:
-        raise OperationalError(
-            f"the descriptor of {party.name} in {exchange} is not the one in {party.path}: its "
-            f"fingerprint is {published_copy.fingerprint}, and yours is {own_copy.fingerprint}"
-        )
-    genesis_file = exchange / "genesis.json"
-    invitation_file = exchange / "invitation.json"
-    advice = "does not follow from the descriptors; run `tallystick network assemble` again"
-    if genesis_file.exists() and load_genesis(genesis_file) != founding.build_genesis():
-        raise OperationalError(f"{genesis_file} {advice}")
-    fingerprint = founding.build_invitation().fingerprint
-    if invitation_file.exists() and read_invitation(invitation_file).fingerprint != fingerprint:
-        raise OperationalError(f"{invitation_file} {advice}")
-    return founding
 
 
 def launch(
@@ -289,59 +237,37 @@ def launch(
     EXCHANGE. If your bank is joining an existing network, the command waits until the bank is
     admitted. You can safely rerun the command to resume an interrupted launch.
     """
-
-    from tallystick.deploy.founding.bank_template import write_bank_template
-    from tallystick.deploy.founding.launch import Launch, Waiting
-    from tallystick.deploy.founding.node_process import is_node_running, needs_snapshot, start_node
-    from tallystick.deploy.founding.party_config import set_books_listed
+    from tallystick.deploy.founding.launch import Waiting
     from tallystick.deploy.founding.party_folder import PartyFolder
+    from tallystick.deploy.founding.party_launch import LaunchOptions, launch_party
     from tallystick.deploy.local_network.network_runner import limit_logging_to_errors
 
     limit_logging_to_errors()
+    options = LaunchOptions(
+        start=start,
+        start_only=start_only,
+        from_snapshot=from_snapshot,
+        configure_only=configure_only,
+        lists_books=books,
+        timeout_s=timeout,
+    )
+
+    def ask_about_books() -> bool | None:
+        if as_json or password_file or not is_interactive():
+            return None
+        return typer.confirm("Will you run your books service?", default=True, err=True)
+
     with exit_on_error(INCOMPLETE):
         party = PartyFolder.load(folder, password_file, ask_password)
-        founding = _ensure_founder_config(party, exchange)
-        if founding is not None and (start_only or from_snapshot):
-            raise OperationalError("--start-only and --from-snapshot are not for founders")
-        is_new_bank = write_bank_template(party, exchange)
-        if books is None and is_new_bank and is_interactive() and not (as_json or password_file):
-            books = typer.confirm("Will you run your books service?", default=True, err=True)
-        if books is not None:
-            set_books_listed(party, is_listed=books)
-        if configure_only:
-            _print_launch_result(party, None, as_json)
-            return
-        procedure = Launch(party, founding, exchange or party.path, start_only=start_only)
-        node = None
-        config = party.node_config
-        if start and config.exists() and not is_node_running(config):
-            if founding is None and not from_snapshot:
-                from_snapshot = asyncio.run(needs_snapshot(config, timeout, _report))
-            node = start_node(config, from_snapshot=from_snapshot)
         try:
-            level = asyncio.run(procedure.run(timeout, node, _report))
+            level = launch_party(party, exchange, options, _report, ask_about_books)
         except Waiting as reason:
             raise CommandError(
                 INCOMPLETE,
                 f"still waiting for {reason}",
                 "the launch is unfinished; repeat this command",
             ) from None
-    _print_launch_result(party, level, as_json, start_only=start_only)
-
-
-def _ensure_founder_config(party: "PartyFolder", exchange: Path | None) -> "Founding | None":
-    """Write a founder's configuration if it is missing. Return None for a later party."""
-    from tallystick.deploy.founding import party_config
-    from tallystick.deploy.founding.assembly import collect_countersignatures
-
-    is_configured = (party.path / NETWORK_FILE).exists()
-    founding = party_config.read_own_founding(party)
-    if exchange is None and (founding is not None or not is_configured):
-        raise OperationalError("a founder must specify the folder with the ceremony's files")
-    if exchange is not None and not is_configured:
-        founding = collect_countersignatures(_assemble_for_party(exchange, party), exchange)
-        party_config.configure_founder(party, founding, unix_ms())
-    return founding
+    _print_launch_result(party, level, as_json, start_only=start_only and not configure_only)
 
 
 def _report(message: str) -> None:
@@ -349,7 +275,7 @@ def _report(message: str) -> None:
 
 
 def _print_launch_result(
-    party: "PartyFolder", level: int | None, as_json: bool, *, start_only: bool = False
+    party: "PartyFolder", level: int | None, as_json: bool, *, start_only: bool
 ) -> None:
     from tallystick.services.runtime.books_config import UNLISTED_BOOKS
 

@@ -30,12 +30,16 @@ def exit_on_error(code: str = FAILED) -> Iterator[None]:
     """End the command on an error from a file, a key or the network, with the error's hint."""
     try:
         yield
-    except WalletError as error:
-        raise CommandError(code, f"{error.message.rstrip('.')}. {error.hint}".strip()) from None
-    except ConfigError as error:
-        raise CommandError(code, *error.errors) from None
-    except (OSError, OperationalError) as error:
-        raise CommandError(code, format_error(error)) from None
+    except (OSError, OperationalError, WalletError) as error:
+        raise build_command_error(code, error) from None
+
+
+def build_command_error(code: str, error: Exception) -> CommandError:
+    if isinstance(error, WalletError):
+        return CommandError(code, f"{error.message.rstrip('.')}. {error.hint}".strip())
+    if isinstance(error, ConfigError):
+        return CommandError(code, *error.errors)
+    return CommandError(code, format_error(error))
 
 
 def ask_password(prompt: str) -> str:

@@ -2,13 +2,11 @@
 
 import asyncio
 import time
-from typing import Final
+from pathlib import Path
+from typing import Final, Protocol
 
-import typer
 from msgspec import structs
 
-from tallystick.cli.wallet_support.approval_option import report_approval_file
-from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.ids import AccountId, NodeId
 from tallystick.network.wire.membership import CheckpointKey
@@ -25,23 +23,44 @@ from tallystick.node.spare_activation import ActivationStatus, deliver_activatio
 from tallystick.wallet.argument_checks import new_id
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import approvals
+from tallystick.wallet.core.approvals import Approval, Signer
 from tallystick.wallet.core.tx_builder import build_activate_spare, parse_id
 from tallystick.wallet.errors import BadFile, Unreachable, WalletError
 
 RETRY_INTERVAL_S: Final = 0.5
 
 
+class RootAccess(Protocol):
+    """How the bank's root account signs: with one key, or through an approval file."""
+
+    @property
+    def approvals(self) -> Path | None: ...
+
+    def create_wallet(self, *, key: bool) -> Wallet: ...
+
+    def load_signer(self) -> Signer: ...
+
+
+class SignaturesRequired(Exception):
+    """The activation was written to an approval file, which the root keys must sign first."""
+
+    def __init__(self, file: Path, approval: Approval) -> None:
+        super().__init__(f"{file} must be signed")
+        self.file = file
+        self.approval = approval
+
+
 async def activate_spare(
-    member: int, spare: NodeConfig, options: WalletOptions, timeout_s: float, as_json: bool
+    member: int, spare: NodeConfig, root: RootAccess, timeout_s: float
 ) -> None:
-    """Return once the spare is a validator. Exit if an approval file must be signed first."""
-    wallet = options.create_wallet(key=False)
+    """Return once the spare is a validator, or raise `SignaturesRequired`."""
+    wallet = root.create_wallet(key=False)
     unsigned = _build_activation(wallet, member, spare)
     status = await _deliver(spare, unsigned, timeout_s)
     if status.is_active:
         return
     unsigned = structs.replace(unsigned, account=AccountId(status.account))
-    if (file := options.approvals) is not None:
+    if (file := root.approvals) is not None:
         until_ms = wallet._approval_deadline_ms(unsigned, wallet.now_ms())
         unsigned = structs.replace(unsigned, valid_until_ms=until_ms)
     approval = approvals.create_approval(unsigned, wallet.digester, status.keys, status.threshold)
@@ -49,7 +68,7 @@ async def activate_spare(
         if approval.threshold > 1:
             hint = "Pass --approvals FILE."
             raise BadFile(f"{approval.threshold} root keys must sign the activation", hint=hint)
-        approval = approvals.sign(approval, options.load_signer())
+        approval = approvals.sign(approval, root.load_signer())
     elif file.exists():
         approval = approvals.from_bytes(file.read_bytes(), wallet.digester)
         fields = {"id": unsigned.id, "valid_until_ms": unsigned.valid_until_ms}
@@ -57,9 +76,7 @@ async def activate_spare(
             raise BadFile(f"{file} does not activate this spare", hint="Choose another name.")
     else:
         write_output(file, approvals.to_bytes(approval), private=True, replace=False)
-        report_approval_file(file, approval, as_json)
-        typer.echo("Then run this command again.", err=True)
-        raise typer.Exit
+        raise SignaturesRequired(file, approval)
     await _deliver(spare, approvals.build_signed_transaction(approval), timeout_s)
 
 

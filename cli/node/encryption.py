@@ -2,8 +2,7 @@
 directory and rotate its keys.
 """
 
-import time
-from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -12,18 +11,9 @@ import typer
 from tallystick.cli.operator_support.options import Config, Json, load_node_settings
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.errors import OperationalError
-from tallystick.node.config import NodeConfig
-from tallystick.node.node_keys import KeyFiles, list_key_files, rotate_key_files
-from tallystick.node.storage.control_requests import send_control_request
-from tallystick.node.storage.encrypted_store import EncryptedStore
-from tallystick.node.storage.folder_contents import IDS_FOLDER
-from tallystick.node.storage.folder_lock import FolderInUse
+from tallystick.deploy.validator.storage_keys import rotate_storage_key
+from tallystick.node.node_keys import KeyFiles, list_key_files
 from tallystick.node.storage.key_sources import open_keys
-from tallystick.node.storage.keyring import has_keyring, read_keyring_header
-
-REWRITING_SECONDS_MAX = 7 * 86_400.0
-"""Maximum time that `--wait` waits for a running node."""
-_POLL_SECONDS = 0.1
 
 Wait = Annotated[
     bool,
@@ -43,69 +33,24 @@ def rekey(config: Config, wait: Wait = False, as_json: Json = False) -> None:
     and a crash at any point loses no data.
     """
     settings = load_node_settings(config)
-    keys = open_keys(settings.storage.sources, settings.source.parent)
-    if not keys or not has_keyring(settings.data):
-        fail(f"the data in {settings.data} is not encrypted; see `tallystick node encrypt`")
-    rotate_key_files(settings, keys)  # a running node may be unable to write them
-    try:
-        _rekey_stopped_node(settings, wait, as_json)
-        is_running = False
-    except FolderInUse:
-        _rekey_running_node(settings.data, keys[-1].id, wait)
-        is_running = True
-    keyring = read_keyring_header(settings.data)
-    is_rewriting = _is_rewriting(settings.data)
-    document = {"key": keyring.key, "rewriting": is_rewriting, "running": is_running}
+    result = rotate_storage_key(settings, partial(_print_progress, as_json), wait=wait)
+    document = {
+        "key": result.key_id,
+        "rewriting": result.is_rewriting,
+        "running": result.is_running,
+    }
     row_state = (
         "are being re-encrypted, a few per block"
-        if is_rewriting
+        if result.is_rewriting
         else "are encrypted with new data keys"
     )
     print_result(
         as_json,
         document,
-        f"{settings.name}: the data can now be decrypted only with {keys[-1].source} (id "
-        f"{keyring.key}).",
+        f"{settings.name}: the data can now be decrypted only with {result.key_source} (id "
+        f"{result.key_id}).",
         f"  rows {row_state}",
     )
-
-
-def _rekey_stopped_node(settings: NodeConfig, wait: bool, as_json: bool) -> None:
-    from tallystick.node.storage.store_factory import open_store
-
-    keys = open_keys(settings.storage.sources, settings.source.parent)
-    with ExitStack() as cleanup:
-        folders = _list_encrypted_folders(settings.data)
-        stores = [cleanup.enter_context(closing(open_store(folder, keys))) for folder in folders]
-        for store in reversed(stores):  # the ledger's key marks the rotation as done
-            if isinstance(store, EncryptedStore):
-                store.rekey(keys[-1])
-                for row_count in store.reencrypt_all() if wait else ():
-                    _print_progress(as_json, row_count)
-
-
-def _list_encrypted_folders(data: Path) -> list[Path]:
-    """Return the ledger's folder, and that of the id history if there is one."""
-    return [folder for folder in (data, data / IDS_FOLDER) if has_keyring(folder)]
-
-
-def _is_rewriting(data: Path) -> bool:
-    return any(read_keyring_header(folder).rewriting for folder in _list_encrypted_folders(data))
-
-
-def _rekey_running_node(folder: Path, key_id: str, wait: bool) -> None:
-    """Ask the node that is using `folder` to rotate its key, and check which key it has chosen."""
-    result = send_control_request(folder, "rekey")
-    if result is None:
-        fail(f"the node that was using {folder} has just stopped; repeat this command")
-    if result["key"] != key_id:
-        fail(
-            f"the running node rotated to key {result['key']}, not to {key_id}; run this command "
-            "with the same node.toml, key files and environment as the node"
-        )
-    deadline = time.monotonic() + REWRITING_SECONDS_MAX
-    while wait and _is_rewriting(folder) and time.monotonic() < deadline:
-        time.sleep(_POLL_SECONDS)
 
 
 def encrypt(config: Config, as_json: Json = False) -> None:

@@ -1,4 +1,4 @@
-"""The `tallystick members rotate-keys` command, which gives a running validator new keys.
+"""Gives a running validator new keys.
 
 The validator keeps its id, address and TLS key, so neither its peers nor its clients must act. The
 node opens the staged keys by itself when the ledger lists them (`node.node_keys.ValidatorKeys`).
@@ -7,66 +7,72 @@ node opens the staged keys by itself when the ledger lists them (`node.node_keys
 import asyncio
 import math
 import time
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Final, NamedTuple
 
-import typer
-
-from tallystick.cli.operator_support.options import Config, load_node_settings
-from tallystick.cli.wallet_support.output import show_result
-from tallystick.cli.wallet_support.quorum_check import ForceChange, check_quorum
-from tallystick.cli.wallet_support.submission import Sender, Sending, send_and_report
 from tallystick.common.errors import OperationalError, require_present
 from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.contracts.state import MEMBERSHIP
+from tallystick.deploy.validator.rotation_files import RotationFiles
 from tallystick.network.wire.membership import MemberEntry
+from tallystick.network.wire.transactions import ActivateSpare
+from tallystick.node.config import NodeConfig
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome, Settled
 from tallystick.wallet.core.tx_builder import build_activate_spare, parse_id
 from tallystick.wallet.errors import BadFile, NotFound, WalletError
 
-if TYPE_CHECKING:
-    from tallystick.deploy.validator.rotation_files import RotationFiles
-
-T = TypeVar("T")
-
 POLL_INTERVAL_S: Final = 0.2
 _RESUME_HINT: Final = "Keep the .next key files, and run the same command again."
 
 
-def rotate_keys(config: Config, *, force: ForceChange = False, sender: Sending) -> None:
-    """Rotate a running validator's vote key (in a file or an HSM) and its checkpoint key.
-
-    Run this command on the node's machine, as the node's user. Sign with your bank's root account.
-    The old keys are destroyed once the validator has voted with the new ones. To finish a rotation
-    that was interrupted or needed several signatures, run the command again.
-    """
-    from tallystick.deploy.validator.rotation_files import RotationFiles
-
-    settings = load_node_settings(config)
-
-    async def take_step(step: Callable[[_Rotation], Awaitable[T]], wallet: Wallet) -> T:
-        try:
-            files = RotationFiles(settings)
-            with files.lock():
-                return await step(_Rotation(wallet, sender, files, settings.id, force))
-        except OperationalError as error:
-            raise BadFile(str(error), hint="Correct this and run the command again.") from None
-
-    # Finishing signs nothing, so it must work while the root keys are offline.
-    options = sender.wallet_options
-    needs_key = not options.run(partial(take_step, _Rotation.is_on_ledger), key=False)
-    send_and_report(options, partial(take_step, _Rotation.run), sender.json, sender.id, needs_key)
+ChangeCheck = Callable[[ActivateSpare], Awaitable[object]]
+"""Receives the unsigned change, and raises to prevent it."""
 
 
-class _Rotation:
+class RotatedKeys(NamedTuple):
+    """The validator's entry with its new keys, and the epoch in which it uses them."""
+
+    entry: MemberEntry
+    epoch: int
+
+
+@contextmanager
+def open_rotation(
+    settings: NodeConfig,
+    wallet: Wallet,
+    id_: str,
+    timeout_s: float | None,
+    check_change: ChangeCheck,
+) -> Iterator["KeyRotation"]:
+    """Lock the node's key files for a rotation. Raise `BadFile` if the operator must act first."""
+    try:
+        files = RotationFiles(settings)
+        with files.lock():
+            yield KeyRotation(wallet, files, settings.id, id_, timeout_s, check_change)
+    except OperationalError as error:
+        raise BadFile(str(error), hint="Correct this and run the command again.") from None
+
+
+class KeyRotation:
+    """One attempt at a rotation. The staged files and the ledger show what earlier ones did."""
+
     def __init__(
-        self, wallet: Wallet, sender: Sender, files: "RotationFiles", member: int, force: bool
+        self,
+        wallet: Wallet,
+        files: RotationFiles,
+        member: int,
+        id_: str,
+        timeout_s: float | None,
+        check_change: ChangeCheck,
     ) -> None:
-        self._wallet, self._sender, self._files, self._member = wallet, sender, files, member
-        self._force = force
+        self._wallet = wallet
+        self._files = files
+        self._member = member
+        self._id = id_
+        self._timeout_s = timeout_s
+        self._check_change = check_change
 
     async def is_on_ledger(self) -> bool:
         """Return whether keys are staged, and the ledger already lists them."""
@@ -81,8 +87,8 @@ class _Rotation:
             entry, _, _ = await self._fetch_validator_entry()
         return staged_keys[0] == entry.vote_key
 
-    async def run(self) -> Outcome:
-        """Complete the rotation and exit, or return the outcome of a transaction that failed."""
+    async def run(self) -> RotatedKeys | Outcome:
+        """Complete the rotation, or return the outcome of a transaction that failed."""
         entry, _, _ = await self._fetch_validator_entry()
         staged_vote_key, _ = self._files.read_staged_keys() or (None, None)
         if staged_vote_key != entry.vote_key:
@@ -94,13 +100,7 @@ class _Rotation:
                     return outcome
         entry, epoch = await self._wait_for_new_key()
         self._files.install_staged_keys()
-        show_result(
-            self._sender.json,
-            {"member": entry.id, "epoch": epoch, "vote_key": entry.vote_key.hex()},
-            f"Validator {entry.id} votes with the key {entry.vote_key.hex()} in epoch {epoch}.",
-            "The old keys are destroyed. Back up the new ones, and delete your copies of the old ones.",
-        )
-        raise typer.Exit
+        return RotatedKeys(entry, epoch)
 
     async def _fetch_validator_entry(self) -> tuple[MemberEntry, int, bool]:
         """Return the validator's proven entry, its epoch, and whether that epoch has a block."""
@@ -129,11 +129,11 @@ class _Rotation:
             vote_key=vote_key,
             tls_key_hash=entry.tls_key_hash,
             checkpoint_keys=checkpoint_keys,
-            id=parse_id(self._sender.id),
+            id=parse_id(self._id),
             now_ms=wallet.now_ms(),
         )
-        await check_quorum(wallet, transaction, self._force)
-        return await wallet.send(wallet.sign(transaction), timeout_s=self._sender.timeout_s)
+        await self._check_change(transaction)
+        return await wallet.send(wallet.sign(transaction), timeout_s=self._timeout_s)
 
     async def _check_preconditions(self, entry: MemberEntry) -> None:
         if self._files.read_current_key() != entry.vote_key:
@@ -163,7 +163,7 @@ class _Rotation:
         can no longer sign in an earlier one. Until then, consensus may need the old key.
         """
         vote_key, _ = require_present(self._files.read_staged_keys(), "no keys are staged")
-        deadline_s = time.monotonic() + (self._sender.timeout_s or math.inf)
+        deadline_s = time.monotonic() + (self._timeout_s or math.inf)
         while True:
             entry, epoch, has_block = await self._fetch_validator_entry()
             if entry.vote_key == vote_key and has_block and self._files.has_reached_epoch(epoch):

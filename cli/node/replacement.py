@@ -1,63 +1,50 @@
-"""The `tallystick members replace` command, with which a bank replaces its lost validator.
+"""Replaces a bank's lost validator with its spare.
 
 It needs no running node of the bank, and no token. The spare's folder and the ledger are the only
-state, so an interrupted command continues from them.
+state, so an interrupted replacement continues from them.
 """
 
 import asyncio
 import os
+from contextlib import AbstractContextManager
 from dataclasses import replace
 from json import dumps, loads
 from pathlib import Path
-from typing import Annotated
 from urllib.parse import urlsplit
 
-import typer
-
-from tallystick.cli.operator_support.options import Config, VoteKey, load_node_settings
-from tallystick.cli.wallet_support.options import Json, Payer, Timeout
-from tallystick.cli.wallet_support.output import show_json
+from tallystick.cli.node.activation import RootAccess, activate_spare
 from tallystick.common.address import HostPort
 from tallystick.common.atomic_files import sync_folder, write_output
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.settings_edits import apply_edits, read_text_and_values
+from tallystick.deploy.validator.ledger_download import download_ledger
+from tallystick.deploy.validator.spare_node import prepare_spare
 from tallystick.network.transport.tls import spki_hash
-from tallystick.node.config import NodeConfig
+from tallystick.node.config import NodeConfig, load_config
+from tallystick.node.maintenance.ledger_source import read_guard_record
+from tallystick.node.maintenance.verify.findings import Progress
+from tallystick.node.storage.folder_lock import is_folder_locked
 from tallystick.wallet.tabular.text_encoding import to_utf8
 from tallystick.wallet.transport.network_file import NetworkFile
 
 
-def replace_validator(
-    config: Config,
-    spare: Annotated[int, typer.Option(help="Your bank's spare id. See `record show members`.")],
-    vote_key: VoteKey = "",
-    *,
-    options: Payer,
-    timeout: Timeout = 60.0,
-    json: Json = False,
-) -> None:
-    """Replace your bank's lost or stopped validator with a new node, using its spare validator id.
-
-    The command creates the new node's keys and sends the activation transaction directly to the
-    other validators. After downloading the ledger, it replaces the old node and updates
-    network.json. Sign with your bank's root account. Run the command again to resume after an
-    interruption or once the approval file is signed.
-    """
-    from tallystick.cli.ledger.progress_output import ProgressDisplay
-    from tallystick.cli.node.activation import activate_spare
-    from tallystick.deploy.validator.ledger_download import download_ledger
-    from tallystick.node.maintenance.ledger_source import read_guard_record
-    from tallystick.node.storage.folder_lock import is_folder_locked
-    from tallystick.server.process.log_setup import configure_logging
-
-    configure_logging("replace", "error")
+def replace_with_spare(
+    config: Path,
+    spare: int,
+    vote_key: str,
+    network: Path,
+    root: RootAccess,
+    timeout_s: float,
+    download_display: AbstractContextManager[Progress],
+) -> NodeConfig:
+    """Create and activate the spare, put it in the old node's place, and return its settings."""
     config = config.absolute()
     folder = config.parent.with_name(f"{config.parent.name}-{spare}")
     retired = folder.with_name(f"{config.parent.name}-retired")
     if retired.exists() and folder.exists() and not config.parent.exists():
         folder.rename(config.parent)  # interrupted between the two renames below
-    old = new = load_node_settings(config, files=False)
-    network = options.network / "network.json" if options.network.is_dir() else options.network
+    old = new = load_config(config, files=False)
+    network = network / "network.json" if network.is_dir() else network
     is_in_place = old.id == spare and (old.data / "ledger").exists()
     if not is_in_place:
         if retired.exists():
@@ -65,36 +52,28 @@ def replace_validator(
         if is_folder_locked(old.data) or is_folder_locked(folder / "data"):
             raise OperationalError(f"stop the node in {config.parent}, and any in {folder}, first")
         new = _prepare_node(old, spare, folder, vote_key, network)
-    asyncio.run(activate_spare(old.id, new, options, timeout or float("inf"), json))
+    asyncio.run(activate_spare(old.id, new, root, timeout_s))
     if not is_in_place:
         # With an archive, the download includes old transactions, which the books service needs.
         storage = replace(new.storage, archive=new.storage.archive or new.data / "archive")
-        display, has_signed = ProgressDisplay(json), read_guard_record(new) is not None
-        asyncio.run(download_ledger(replace(new, storage=storage), display, has_signed))
-        display.finish()
+        has_signed = read_guard_record(new) is not None
+        with download_display as progress:
+            asyncio.run(download_ledger(replace(new, storage=storage), progress, has_signed))
         # Data outside the folder belongs to a system service, whose unit names the old paths.
         if old.data.is_relative_to(config.parent) and not config.parent.is_mount():
             config.parent.rename(retired)
             folder.rename(config.parent)
             sync_folder(folder.parent)
-            new = load_node_settings(config)
+            new = load_config(config)
     for path in filter(Path.exists, (network, network.with_name("operators.json"))):
         _update_endpoint(path, new)
-    if json:
-        show_json({"member": spare, "config": str(new.source)})
-    else:
-        typer.echo(
-            f"Validator {spare} is ready. Start it from {new.source}, and back up its keys. Destroy "
-            "the old node's keys."
-        )
+    return new
 
 
 def _prepare_node(
     old: NodeConfig, spare: int, folder: Path, vote_key: str, network: Path
 ) -> NodeConfig:
     """Create the spare unless it exists. The others accept it only if it advertises an address."""
-    from tallystick.deploy.validator.spare_node import prepare_spare
-
     hosts = {
         entry.name: urlsplit(entry.url).hostname for entry in NetworkFile.load(network).endpoints
     }
@@ -105,7 +84,7 @@ def _prepare_node(
     text, settings = read_text_and_values(config)
     if not settings.get("advertised_host"):
         write_output(config, apply_edits(text, {"advertised_host": hosts[old.name]}).encode())
-    return load_node_settings(config)
+    return load_config(config)
 
 
 def _update_endpoint(path: Path, node: NodeConfig) -> None:

@@ -1,1 +1,1 @@
-"""Routine work that a party does at its own site: certificates, token keys and addresses."""
+"""The `tallystick network` commands for a party's certificates, tokens and addresses."""

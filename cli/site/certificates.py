@@ -1,4 +1,4 @@
-"""The command `tallystick network renew-certificate`.
+"""Renews the TLS certificates of a party's servers.
 
 Every certificate is issued for the server's existing key, which is what other parties pin.
 """
@@ -6,15 +6,10 @@ Every certificate is issued for the server's existing key, which is what other p
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated
 
-import typer
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from tallystick.cli.founding.options import exit_on_error
-from tallystick.cli.operator_support.options import Json
-from tallystick.cli.operator_support.output import print_result
 from tallystick.common.atomic_files import write_output
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.onboarding.add_peer import reload_node
@@ -33,48 +28,28 @@ from tallystick.node.node_keys import KeyFiles
 from tallystick.server.config import decode_text
 
 
-def renew_certificate(
-    folder: Annotated[
-        Path, typer.Option(help="Your party's folder, or the one with node.toml or books.toml.")
-    ],
-    certificate: Annotated[
-        Path | None,
-        typer.Option(help="Install this certificate, which your CA issued for one server's key."),
-    ] = None,
-    days: Annotated[int, typer.Option(min=2, max=36_500, help="Validity in days.")] = VALID_DAYS,
-    as_json: Json = False,
-) -> None:
-    """Renew the TLS certificates of your node, books service and gateway while they run.
-
-    The keys stay the same, so no other party has to act.
-    """
-    with exit_on_error():
-        node_file = find_settings_file(folder, "node")
-        node = None if node_file is None else load_config(node_file)
-        servers = [] if (books := find_books_identity(folder)) is None else [books]
-        if node is not None:
-            password = KeyFiles.from_config(node).read_password(node.tls_key)
-            servers.append(Identity(node.tls_key, node.tls_certificate, password))
-        if not servers:
-            raise OperationalError(f"{folder} has no node.toml or books.toml")
-        if certificate is None:
-            hosts = [node.advertised_host] if node and node.advertised_host else []
-            renewed = {server.certificate: reissue(server, hosts, days) for server in servers}
-        else:
-            renewed = _match_certificate(certificate, servers)
-        if node is not None and node.tls_certificate in renewed:
-            _keep_peer_certificate(node)
-        for path, pem in renewed.items():
-            write_output(path, pem)
-        if node is not None:
-            reload_node(node)
-    files = [str(path) for path in renewed]
-    print_result(
-        as_json,
-        {"certificates": files},
-        f"Renewed {' and '.join(files)}. Running servers switch within seconds.",
-        "Copy the files to clients that trust them instead of the keys, such as your payment hub.",
-    )
+def renew_certificates(folder: Path, certificate: Path | None, days: int) -> list[Path]:
+    """Reissue the servers' certificates, or install a CA's. Return the files that were written."""
+    node_file = find_settings_file(folder, "node")
+    node = None if node_file is None else load_config(node_file)
+    servers = [] if (books := find_books_identity(folder)) is None else [books]
+    if node is not None:
+        password = KeyFiles.from_config(node).read_password(node.tls_key)
+        servers.append(Identity(node.tls_key, node.tls_certificate, password))
+    if not servers:
+        raise OperationalError(f"{folder} has no node.toml or books.toml")
+    if certificate is None:
+        hosts = [node.advertised_host] if node and node.advertised_host else []
+        renewed = {server.certificate: reissue(server, hosts, days) for server in servers}
+    else:
+        renewed = _match_certificate(certificate, servers)
+    if node is not None and node.tls_certificate in renewed:
+        _keep_peer_certificate(node)
+    for path, pem in renewed.items():
+        write_output(path, pem)
+    if node is not None:
+        reload_node(node)
+    return list(renewed)
 
 
 def find_books_identity(folder: Path) -> Identity | None:

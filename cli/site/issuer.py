@@ -1,20 +1,17 @@
-"""The command `tallystick network rotate-issuer`."""
+"""Replaces the key of a party's token issuer, and signs the party's tokens again."""
 
 import asyncio
 import json
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Final, NamedTuple
 
-import typer
 from joserfc.jwk import ECKey
 
-from tallystick.cli.founding.options import Folder, exit_on_error
-from tallystick.cli.operator_support.options import Json
-from tallystick.cli.operator_support.output import print_result
 from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.common.fallback_tokens import read_unverified_claims
+from tallystick.common.terminal_output import print_warning
 from tallystick.deploy.credentials.tokens import (
     IssuerSigningKey,
     load_issuer,
@@ -36,55 +33,34 @@ from tallystick.wallet.transport.tls import Credentials
 _PROBE_TIMEOUT_S: Final = 10.0
 
 
-def rotate_issuer(
-    folder: Folder,
-    grace_hours: Annotated[
-        int,
-        typer.Option(
-            min=0, max=8_760, help="How long the old key's tokens stay valid. Use 0 after a theft."
-        ),
-    ] = 24,
-    force: Annotated[
-        bool, typer.Option("--force", help="Rotate even if a node runs release 0.3.0 or earlier.")
-    ] = False,
-    as_json: Json = False,
-) -> None:
-    """Replace your token issuer's key, and re-sign the tokens in your folder.
+class IssuerRotation(NamedTuple):
+    """The new key's id, and the tokens that it has signed."""
 
-    Your servers and the validators that accept your tokens pick up the new key automatically.
-    Running services load their new tokens. If the command is interrupted, run it again.
-    """
-    with exit_on_error():
-        party = PartyFolder.load(folder)
-        tokens_dir, now_s = party.path / "tokens", unix_ms() // 1_000
-        network = NetworkFile.load(party.path)
-        statuses = asyncio.run(_probe_nodes(network, party.read_token(party.name)))
-        if not force and (outdated := [name for name, code in statuses.items() if code == 404]):
-            raise OperationalError(
-                f"the node of {', '.join(outdated)} runs release 0.3.0 or earlier, and would "
-                "refuse your new tokens. Wait for its upgrade, or pass --force and ask its "
-                "operator to copy your tokens/jwks.json into `keys` in issuers.toml"
-            )
-        valid_until_s = now_s + grace_hours * 3_600 if grace_hours else 0  # clocks may differ
-        key = rotate_issuer_key(tokens_dir, load_issuer(tokens_dir), valid_until_s)
-        names = _sign_tokens_again(party, key, now_s)
-        _update_trusted_keys(party.path, key)
-        statuses = asyncio.run(_probe_nodes(network, party.read_token(party.name)))
-    pending = [name for name, code in statuses.items() if code not in (200, 403)]
-    deadline = f"within {grace_hours} hours" if grace_hours else "now"
-    lines = [
-        f"The issuer's key is now {key.kid}. Signed again in {tokens_dir}: {', '.join(names)}.",
-        f"Replace every copy of a token outside that folder {deadline}.",
-    ]
-    for name in pending:
-        problem = "refuses the new tokens" if statuses[name] == 401 else "has not seen the new key"
-        lines.append(f"warning: {name} {problem}, and may still accept the old key's tokens")
-    if not grace_hours:
-        lines.append(
-            "After a theft, have each other party that accepts your tokens copy tokens/jwks.json "
-            "into `keys` in issuers.toml. Otherwise a server that loses its data trusts the old key."
+    kid: str
+    tokens_dir: Path
+    token_names: list[str]
+    statuses: dict[str, int]
+    """By node: the HTTP status for a new token, or 0 for no response."""
+
+
+def rotate_token_issuer(folder: Path, grace_hours: int, *, force: bool) -> IssuerRotation:
+    """Replace the key. The old key's tokens stay valid for `grace_hours`."""
+    party = PartyFolder.load(folder)
+    tokens_dir, now_s = party.path / "tokens", unix_ms() // 1_000
+    network = NetworkFile.load(party.path)
+    statuses = asyncio.run(_probe_nodes(network, party.read_token(party.name)))
+    if not force and (outdated := [name for name, code in statuses.items() if code == 404]):
+        raise OperationalError(
+            f"the node of {', '.join(outdated)} runs release 0.3.0 or earlier, and would "
+            "refuse your new tokens. Wait for its upgrade, or pass --force and ask its "
+            "operator to copy your tokens/jwks.json into `keys` in issuers.toml"
         )
-    print_result(as_json, {"kid": key.kid, "tokens": names, "pending": pending}, *lines)
+    valid_until_s = now_s + grace_hours * 3_600 if grace_hours else 0  # clocks may differ
+    key = rotate_issuer_key(tokens_dir, load_issuer(tokens_dir), valid_until_s)
+    names = _sign_tokens_again(party, key, now_s)
+    _update_trusted_keys(party.path, key)
+    statuses = asyncio.run(_probe_nodes(network, party.read_token(party.name)))
+    return IssuerRotation(key.kid, tokens_dir, names, statuses)
 
 
 def _sign_tokens_again(party: PartyFolder, key: IssuerSigningKey, now_s: int) -> list[str]:
@@ -100,7 +76,7 @@ def _sign_tokens_again(party: PartyFolder, key: IssuerSigningKey, now_s: int) ->
             write_output(path, key.sign_claims(claims).encode())
             names.append(path.stem)
         elif read_unverified_claims(token).get("iss") == key.url:  # not an identity provider's
-            typer.echo(f"warning: {path} has no valid signature, so issue a new token", err=True)
+            print_warning(f"{path} has no valid signature, so issue a new token")
     return names
 
 

@@ -1,25 +1,24 @@
-"""The command `tallystick network move`."""
+"""Moves a party's node, books service and gateway to a new address."""
 
 import asyncio
 import time
+from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Final
 
-import typer
 from msgspec.structs import replace
 
-from tallystick.cli.founding.options import Folder, PasswordFile, exit_on_error
-from tallystick.cli.onboarding.commands import UNREACHABLE_HOSTS
 from tallystick.cli.site.certificates import find_books_identity, reissue
 from tallystick.common.address import HostPort
 from tallystick.common.atomic_files import write_output
 from tallystick.common.errors import OperationalError
+from tallystick.common.terminal_output import print_warning
 from tallystick.deploy.bank.layout import SETTINGS_FILE, BankFolder
 from tallystick.deploy.bank.setup_approval import SetupApproval
 from tallystick.deploy.founding.exchange import NETWORK_FILE, OPERATORS_FILE, write_json
 from tallystick.deploy.founding.party_folder import LOOPBACK, PartyFolder
 from tallystick.deploy.onboarding.add_peer import reload_node
-from tallystick.deploy.onboarding.node_descriptors import check_node_address
+from tallystick.deploy.onboarding.node_descriptors import UNREACHABLE_HOSTS, check_node_address
 from tallystick.deploy.onboarding.node_setup import select_listen_address, select_local_host
 from tallystick.deploy.settings_edits import apply_edits, read_text_and_values
 from tallystick.deploy.site.files import (
@@ -34,66 +33,56 @@ from tallystick.node.config import load_config
 from tallystick.node.storage.folder_lock import is_folder_locked
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.change_file import read_toml
-from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.errors import WalletError
 
 POLL_INTERVAL_S: Final = 2.0
 _WILDCARDS: Final = ("0.0.0.0", "::")  # noqa: S104  # only compared
 
 
-def move(
-    folder: Folder,
-    host: Annotated[str, typer.Option(help="The new address at which others reach you.")],
-    yes: Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")] = False,
-    password_file: PasswordFile = None,
-    timeout: Annotated[
-        float, typer.Option(min=0, help="Seconds to wait for your node and offline root keys.")
-    ] = 3_600,
-) -> None:
-    """Move your node, books service and gateway to a new address.
+def move_party(
+    folder: Path,
+    host: str,
+    timeout_s: float,
+    set_up_bank: Callable[[Path], None],
+    report: Callable[[str], None],
+    report_wait: Callable[[str], None],
+) -> bool:
+    """Move the party's servers. Return False if the gateway's address is not published in time.
 
-    Run this command on the machine that is reachable at the new address. A gateway's address must
-    be signed with your root keys. If your root keys are offline, the command waits until
-    setup-approval.json is signed. On timeout, the command exits with 3. Run it again to resume.
+    `set_up_bank` runs `bank setup`, which signs and publishes that address.
     """
-    from tallystick.cli.bank.setup_command import EXIT_WAITING, set_up_bank
 
     def publish_gateway() -> bool:
-        try:
-            set_up_bank(party.path, yes=yes, password_file=password_file, timeout=0)
-        except typer.Exit as result:
-            if result.exit_code not in (0, EXIT_WAITING):
-                raise
+        set_up_bank(party.path)
         return not BankFolder(party.path).approval_file.exists()
 
     host = host.strip().strip("[]")
-    with exit_on_error():
-        check_node_address(host, 1, "--host")
-        if host in UNREACHABLE_HOSTS:
-            raise OperationalError(f"other parties cannot reach you at {host}")
-        party = PartyFolder.load(folder)
-        site = _Site(party, host)
-        node_file = find_settings_file(party.path, "node")
-        is_published = not site.move_gateway()
-        has_tried = not node_file or is_folder_locked(load_config(node_file).data)
-        if has_tried and not is_published:  # first, while network.json leads to the running node
-            is_published = publish_gateway()
-        site.move_servers(node_file)
-        typer.echo(f"{party.name} is now at {host}.")
-        if site.restarts:
-            typer.echo(f"To listen there, restart what is running of: {', '.join(site.restarts)}.")
-        deadline_s, reported = time.monotonic() + timeout, ""
-        while not is_published:
-            if not (obstacle := asyncio.run(_find_obstacle(party, needs_signatures=has_tried))):
-                is_published, has_tried = publish_gateway(), True
-                continue
-            if obstacle != reported:
-                typer.echo(f"Waiting for {escape_controls(reported := obstacle)}", err=True)
-            if time.monotonic() >= deadline_s:
-                typer.echo("The gateway's address is unpublished; repeat this command.", err=True)
-                raise typer.Exit(EXIT_WAITING)
-            time.sleep(POLL_INTERVAL_S)
-    typer.echo("The other parties approve the address with `tallystick network refresh`.")
+    check_node_address(host, 1, "--host")
+    if host in UNREACHABLE_HOSTS:
+        raise OperationalError(f"other parties cannot reach you at {host}")
+    party = PartyFolder.load(folder)
+    site = _Site(party, host)
+    node_file = find_settings_file(party.path, "node")
+    is_published = not site.move_gateway()
+    has_tried = not node_file or is_folder_locked(load_config(node_file).data)
+    if has_tried and not is_published:  # first, while network.json leads to the running node
+        is_published = publish_gateway()
+    site.move_servers(node_file)
+    report(f"{party.name} is now at {host}.")
+    if site.restarts:
+        report(f"To listen there, restart what is running of: {', '.join(site.restarts)}.")
+    deadline_s, reported = time.monotonic() + timeout_s, ""
+    while not is_published:
+        if not (obstacle := asyncio.run(_find_obstacle(party, needs_signatures=has_tried))):
+            is_published, has_tried = publish_gateway(), True
+            continue
+        if obstacle != reported:
+            report_wait(obstacle)
+            reported = obstacle
+        if time.monotonic() >= deadline_s:
+            return False
+        time.sleep(POLL_INTERVAL_S)
+    return True
 
 
 async def _find_obstacle(party: PartyFolder, *, needs_signatures: bool) -> str:
@@ -164,7 +153,7 @@ class _Site:
             try:
                 write_output(books.certificate, reissue(books, [self._host]))
             except OperationalError as error:
-                typer.echo(f"warning: {error}", err=True)
+                print_warning(str(error))
         self._party.save_settings(replace(self._party.settings, host=self._host))
 
     def _move_listener(self, config: Path, setting: str) -> str:

@@ -1,4 +1,4 @@
-"""The command `tallystick network refresh`, which approves other parties' addresses."""
+"""Applies the new addresses of validators, and of other banks' gateways, to a party's files."""
 
 import asyncio
 import copy
@@ -6,17 +6,14 @@ import ssl
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Any
 
 import msgspec
-import typer
 
-from tallystick.cli.founding.options import exit_on_error
-from tallystick.cli.wallet_support.options import Json, Reader
-from tallystick.cli.wallet_support.output import show_json
 from tallystick.common.address import HostPort
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
+from tallystick.common.terminal_output import print_warning
 from tallystick.deploy.bank.layout import BankFolder
 from tallystick.deploy.founding.exchange import NETWORK_FILE, OPERATORS_FILE, write_json
 from tallystick.deploy.onboarding.add_peer import add_peer, reload_node
@@ -35,6 +32,7 @@ from tallystick.node.config import NodeConfig, load_config
 from tallystick.node.peer_directory import CLOCK_LEAD_MS_MAX, read_learned_peers
 from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.errors import WalletError
+from tallystick.wallet.transport.app_token import AppToken
 from tallystick.wallet.transport.endpoints import Endpoints, Silent, Timeouts
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 from tallystick.wallet.transport.responses import read_json
@@ -46,70 +44,48 @@ Descriptors = Mapping[int, AddressDescriptor]
 """The newest descriptor of each current validator that has one, by id."""
 
 
-def refresh(
+def refresh_addresses(
+    network_path: Path,
+    config: Path | None,
+    load_token: Callable[[], str | AppToken | None],
+    confirm: Callable[[list[str]], None],
     *,
-    reader: Reader,
-    config: Annotated[
-        Path | None, typer.Option(help="Your node.toml, unless it is in the network's folder.")
-    ] = None,
-    via: Annotated[
-        str, typer.Option(metavar="HOST:PORT", help="The new API address of your only endpoint.")
-    ] = "",
-    key_hash: Annotated[
-        str, typer.Option(help="With --via, that node's new TLS key hash, from its operator.")
-    ] = "",
-    yes: Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")] = False,
-    json: Json = False,
-) -> None:
-    """Approve the new addresses of validators, and of other banks' gateways.
+    via: str,
+    key_hash: str,
+) -> int:
+    """Write the addresses that their owners have signed, and return the validators' epoch.
 
-    The command reads the validator set from the ledger. Each address comes from a node descriptor
-    or bank file that the address's owner has signed. Nodes and services apply the new addresses
-    without a restart.
+    `confirm` receives each group of changes before it is written, and raises to decline it. `via`
+    and `key_hash` name the node to ask if the network file no longer leads to one.
     """
-    approved: list[str] = []
-
-    def confirm(changes: list[str]) -> None:
-        if changes:
-            typer.echo("\n".join(map(escape_controls, changes)), err=json)
-            if not yes:
-                typer.confirm("Approve these changes?", abort=True, err=True)
-            approved.extend(changes)
-
-    with exit_on_error():
-        path = reader.network / NETWORK_FILE if reader.network.is_dir() else reader.network
-        network = NetworkFile.load(path)
-        config = config or find_settings_file(reader.folder, "node")
-        node = None if config is None else load_config(config)
-        entries = [_build_via_entry(network, via, key_hash)] if via else list_servers(network)
-        endpoints = Endpoints(entries, Credentials(reader.token()), Timeouts(answer_s=10.0))
-        trust = get_shared_trust(network.genesis)
-        descriptors = asyncio.run(_fetch_descriptors(endpoints, trust, node))
-        cards = [] if node is None else list(_list_moved_peers(node, descriptors))
-        changes = [
-            f"node.toml: {card.name} is at {HostPort(card.host, card.port)}" for card in cards
-        ]
-        documents = dict(read_network_documents(path))
-        originals = copy.deepcopy(documents)
-        for file, document in documents.items():
-            lists_all = file.name == OPERATORS_FILE or (network.confidential and node is None)
-            updates = _update_document(document, trust, descriptors, node, lists_all)
-            changes += [f"{file}: {update}" for update in updates]
-        confirm(changes)
-        save_trust(network.genesis)  # so that no node can later present an earlier validator set
-        for file, document in documents.items():
-            if document != originals[file]:
-                write_json(file, document)
-        if node is not None and cards:
-            for card in cards:
-                add_peer(node, card, replace=True)
-            reload_node(node)
-        if BankFolder(reader.folder).bank_files.exists():
-            asyncio.run(_approve_gateways(reader.folder, confirm))
-    if not approved:
-        typer.echo("Nothing has changed.", err=json)
-    if json:
-        show_json({"epoch": trust.epoch, "changes": approved})
+    path = network_path / NETWORK_FILE if network_path.is_dir() else network_path
+    network = NetworkFile.load(path)
+    config = config or find_settings_file(path.parent, "node")
+    node = None if config is None else load_config(config)
+    entries = [_build_via_entry(network, via, key_hash)] if via else list_servers(network)
+    endpoints = Endpoints(entries, Credentials(load_token()), Timeouts(answer_s=10.0))
+    trust = get_shared_trust(network.genesis)
+    descriptors = asyncio.run(_fetch_descriptors(endpoints, trust, node))
+    cards = [] if node is None else list(_list_moved_peers(node, descriptors))
+    changes = [f"node.toml: {card.name} is at {HostPort(card.host, card.port)}" for card in cards]
+    documents = dict(read_network_documents(path))
+    originals = copy.deepcopy(documents)
+    for file, document in documents.items():
+        lists_all = file.name == OPERATORS_FILE or (network.confidential and node is None)
+        updates = _update_document(document, trust, descriptors, node, lists_all)
+        changes += [f"{file}: {update}" for update in updates]
+    confirm(changes)
+    save_trust(network.genesis)  # so that no node can later present an earlier validator set
+    for file, document in documents.items():
+        if document != originals[file]:
+            write_json(file, document)
+    if node is not None and cards:
+        for card in cards:
+            add_peer(node, card, replace=True)
+        reload_node(node)
+    if BankFolder(path.parent).bank_files.exists():
+        asyncio.run(_approve_gateways(path.parent, confirm))
+    return trust.epoch
 
 
 async def _approve_gateways(folder: Path, confirm: Callable[[list[str]], None]) -> None:
@@ -120,7 +96,7 @@ async def _approve_gateways(folder: Path, confirm: Callable[[list[str]], None]) 
         confirm([move.description for move in moves])
         await setup.apply_changes(moves)
         for warning in setup.context.warnings:
-            typer.echo(f"warning: {escape_controls(warning)}", err=True)
+            print_warning(escape_controls(warning))
 
 
 def _build_via_entry(network: NetworkFile, via: str, key_hash: str) -> EndpointEntry:

@@ -1,15 +1,12 @@
-"""The command `tallystick network revoke-token`."""
+"""Makes the servers in a folder refuse one access token."""
 
 import json
 import re
 from pathlib import Path
-from typing import Annotated
+from typing import NamedTuple
 
-import typer
-
-from tallystick.cli.operator_support.options import Json
-from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.atomic_files import write_output
+from tallystick.common.errors import OperationalError
 from tallystick.common.fallback_tokens import read_unverified_claims
 from tallystick.deploy.credentials.tokens import load_issuer
 from tallystick.deploy.onboarding.token_issuers import add_revocation
@@ -18,28 +15,25 @@ from tallystick.server.auth.tokens import derive_token_id
 from tallystick.wallet.tabular.text_encoding import decode_secret
 
 
-def revoke_token(
-    folder: Annotated[Path, typer.Argument(metavar="DIR", help="Your network or party folder.")],
-    token: Annotated[
-        str,
-        typer.Argument(
-            metavar="FILE|ID", help="The token's file, or its `id` from `network token --json`."
-        ),
-    ],
-    as_json: Json = False,
-) -> None:
-    """Make the servers in DIR refuse one access token, and end its web sessions.
+class Revocation(NamedTuple):
+    """A revoked token, the files that now list it, and advice for servers elsewhere."""
 
-    Running servers apply the revocation within seconds.
-    """
+    issuer: str
+    token_id: str
+    files: list[Path]
+    advice: str
+
+
+def revoke_access_token(folder: Path, token: str) -> Revocation:
+    """Revoke the token with this id or file. Raise `OperationalError` if no server trusts it."""
     key = load_issuer(folder / "tokens")
     issuer, token_id = key.url, token
     if token.startswith("eyJ"):
-        fail("pass the file that contains the token, not the token itself")
+        raise OperationalError("pass the file that contains the token, not the token itself")
     if not re.fullmatch("[0-9a-f]{32}", token):
         claims = read_unverified_claims("".join(decode_secret(Path(token).read_bytes()).split()))
         if "sub" not in claims:
-            fail(f"{token} does not contain an access token")
+            raise OperationalError(f"{token} does not contain an access token")
         issuer, token_id = str(claims.get("iss", issuer)), derive_token_id(claims)
     files = [
         path for path in _list_files(folder, "issuers") if add_revocation(path, issuer, token_id)
@@ -51,10 +45,8 @@ def revoke_token(
         f"issuer {issuer} in issuers.toml."
     )
     if not files:
-        fail(f"no server in {folder} trusts this token's issuer. {advice}")
-    names = list(map(str, files))
-    document = {"id": token_id, "issuer": issuer, "files": names}
-    print_result(as_json, document, f"The token is revoked in {', '.join(names)}.", advice)
+        raise OperationalError(f"no server in {folder} trusts this token's issuer. {advice}")
+    return Revocation(issuer, token_id, files, advice)
 
 
 def _list_files(folder: Path, setting: str) -> list[Path]:

@@ -16,12 +16,6 @@ from tallystick.cli.operator_support.options import (
     load_node_settings,
 )
 from tallystick.cli.operator_support.output import fail, print_result, print_text
-from tallystick.deploy.systemd.installer import (
-    check_paths_visible,
-    check_user_can_change,
-    install_service,
-    list_unreadable_credentials,
-)
 from tallystick.deploy.systemd.service_users import assign_users
 from tallystick.deploy.systemd.unit_files import Service
 
@@ -192,7 +186,7 @@ def install_units(
     services: Sequence[Service], only_print: bool, as_json: bool, *, separate_users: bool = False
 ) -> None:
     """Print the units, or install them and print the command that starts them."""
-    from tallystick.deploy.doctor.service_user import run_check_as_user
+    from tallystick.deploy.systemd.installation import install_services
 
     services, warnings = assign_users(services, Path("/"), separate=separate_users)
     if only_print:
@@ -201,18 +195,8 @@ def install_units(
             texts += [service.text, service.timer_text] if service.schedule else [service.text]
         print_text("\n\n".join(text.rstrip() for text in texts))
         return
-    for service in services:
-        check_paths_visible(service)
-        check_user_can_change(service)
-    changes: list[str] = []
-    errors: list[str] = []
-    for service in services:
-        account, service_changes = install_service(service, Path("/"))
-        changes += service_changes
-        warnings += list_unreadable_credentials(service, account)
-        if service.kind in ("node", "observer") and not service.schedule:
-            errors += run_check_as_user(account.uid, account.gid, service.config).startup_errors
-    for warning in dict.fromkeys(warnings):
+    changes, errors, credential_warnings = install_services(services)
+    for warning in dict.fromkeys([*warnings, *credential_warnings]):
         typer.echo(f"warning: {warning}", err=True)
     units = [f"{service.unit}.timer" if service.schedule else service.unit for service in services]
     document = {"units": units, "done": changes, "faults": errors}

@@ -10,6 +10,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from tallystick.common.address import HostPort, to_local_host
+from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank.layout import BankFolder
 from tallystick.deploy.bank.settings import InstanceSettings
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
@@ -137,3 +138,17 @@ def find_addresses(services: Mapping[str, BankService]) -> dict[str, str | None]
     hub = format_url(HostPort.parse(gateway.listen), "/v1/iso20022") if gateway.listen else None
     pages = format_url(HostPort(books.api_host, books.api_port), "/")
     return {"pages": pages, "hub": hub, "folder": str(gateway.folder)}
+
+
+def find_bank_folder(file: Path) -> Path:
+    """Return the absolute path of a bank's folder. Raise unless `bank setup` has run in it."""
+    if not file.exists():
+        raise OperationalError(
+            f"{file} does not exist; pass your bank.toml, or the folder that contains it"
+        )
+    folder = (file if file.is_dir() else file.parent).resolve()
+    if not (folder / SETTINGS_FILES[GATEWAY]).exists():
+        raise OperationalError(
+            f"{folder} has no {SETTINGS_FILES[GATEWAY]}; run `tallystick bank setup` there first"
+        )
+    return folder

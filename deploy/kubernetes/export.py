@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import tarfile
 from base64 import b64encode
@@ -201,3 +202,13 @@ def move_node(node: NodeConfig, archive: Path) -> None:
             sync_folder(node.guard.parent)
         draft.rename(archive)
         sync_folder(archive.parent)
+
+
+def choose_object_name(folder: Path, name: str) -> str:
+    """Return the prefix of the objects' names: `name` if given, or else the folder's name."""
+    name = name or "-".join(re.findall("[a-z0-9]+", folder.name.lower()))
+    if not re.fullmatch("[a-z]([a-z0-9-]{0,36}[a-z0-9])?", name):
+        raise OperationalError(
+            f"{name!r} is not a valid name; pass a --name like bank-a, of up to 38 characters"
+        )
+    return name

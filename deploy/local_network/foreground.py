@@ -3,7 +3,7 @@
 import shlex
 import signal
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from importlib.util import find_spec
 from itertools import product
@@ -18,6 +18,27 @@ OPENING_BALANCE: Final = "1000000.00"
 """What each bank of a new network gets in each asset."""
 
 _BOOKS_MODULES: Final = ("alembic", "jinja2", "sqlalchemy")
+
+
+class NotConfidential(OperationalError):
+    """The caller asked for a confidential network, and the folder has an ordinary one."""
+
+
+def run_until_stopped(
+    folder: Path,
+    on_ready: Callable[[NetworkRunner, dict[str, str]], None],
+    *,
+    must_be_confidential: bool,
+) -> None:
+    """Run a network until a stop signal. `on_ready` also gets the books' addresses by owner."""
+    with run_validators(folder) as runner:
+        if must_be_confidential and not runner.is_confidential:
+            raise NotConfidential(f"the network in {folder} is not confidential")
+        finish_setup(runner)
+        books_urls = start_books_if_installed(runner)
+        stop_requested = catch_stop_signals()
+        on_ready(runner, books_urls)
+        stop_requested.wait()
 
 
 @contextmanager

@@ -43,6 +43,7 @@ NO_JWKS: Final = msgspec.Raw(b"null")
 
 _T = TypeVar("_T")
 _HOST: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,252}[A-Za-z0-9])?")
+UNREACHABLE_HOSTS: Final = ("0.0.0.0", "::", "localhost")  # noqa: S104  # refused, not listened on
 
 
 class Card(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

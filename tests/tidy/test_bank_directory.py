@@ -24,7 +24,7 @@ ALLOWED = (
     "deploy/local_network/network_init.py",
     "deploy/founding/",
     # Recognizes a founder's descriptor, and handles admitted banks separately.
-    "cli/onboarding/commands.py",
+    "deploy/onboarding/hosted_bank.py",
     # Reads the list in network.json, which has an admitted bank's own entry.
     "js/src/node.js",
 )

@@ -10,6 +10,7 @@ import pytest
 from sqlalchemy import text
 
 from tallystick.cli.bank import database_move
+from tallystick.cli.bank.operations import move_database
 from tallystick.common.errors import OperationalError
 from tallystick.services.books.backup import postgres_move
 from tallystick.services.books.backup.key_reconciliation import prepare_databases
@@ -51,7 +52,7 @@ def bank(tmp_path):
         folder=tmp_path,
         file=config.with_name("books.sqlite"),
         run=lambda work: asyncio.run(start(work)),
-        move=lambda *urls: database_move.move_database(tmp_path, *urls),
+        move=lambda *urls: move_database(tmp_path, *urls),
     )
 
 

@@ -1,0 +1,92 @@
+"""The steps in which the founders agree on a genesis document: charter, assembly and signatures.
+
+`party_creation` makes each founder's descriptor, and `party_launch` starts the network.
+"""
+
+from collections.abc import Callable
+from pathlib import Path
+
+from tallystick.common.atomic_files import write_output
+from tallystick.common.clock import unix_ms
+from tallystick.common.errors import OperationalError
+from tallystick.deploy.founding.assembly import Countersignature, Founding, assemble_founding
+from tallystick.deploy.founding.charter import Charter, CharterOptions, build_charter
+from tallystick.deploy.founding.exchange import find_files_by_format, publish_document
+from tallystick.deploy.founding.party_folder import PartyFolder, sign_digest
+from tallystick.deploy.onboarding.node_descriptors import encode_json_file, read_invitation
+from tallystick.network.wire.genesis import genesis_to_json
+from tallystick.network.wire.party_descriptor import is_same_fingerprint
+from tallystick.wallet.transport.network_file import load_genesis
+
+
+def publish_charter(exchange: Path, options: CharterOptions) -> tuple[Charter, Path]:
+    """Write a new network's charter to the exchange folder, and return it with its file."""
+    charter = build_charter(options, unix_ms())
+    file = exchange / "charter.json"
+    exchange.mkdir(parents=True, exist_ok=True)
+    if file.exists() or find_files_by_format(exchange, "charter"):
+        raise OperationalError(f"{exchange} already has a charter; specify a new folder")
+    publish_document(file, charter)
+    return charter, file
+
+
+def publish_genesis(exchange: Path) -> Founding:
+    """Assemble the founding, and write its genesis document and invitation."""
+    founding = assemble_founding(exchange, unix_ms())
+    write_output(exchange / "genesis.json", genesis_to_json(founding.build_genesis()))
+    write_output(exchange / "invitation.json", encode_json_file(founding.build_invitation()))
+    return founding
+
+
+def countersign_founding(
+    party: PartyFolder,
+    exchange: Path,
+    fingerprint: str,
+    review: Callable[[Founding], None] | None = None,
+) -> tuple[Founding, Path]:
+    """Sign the founding with the party's root keys, and return it with the signatures' file.
+
+    Nothing is signed if `review` raises, or if `fingerprint` is given and is not the founding's.
+    """
+    founding = assemble_for_party(exchange, party)
+    if review is not None:
+        review(founding)
+    if fingerprint and not is_same_fingerprint(founding.fingerprint, fingerprint):
+        raise OperationalError(
+            f"the founding fingerprint is {founding.fingerprint}, not {fingerprint}; compare "
+            "the descriptors' fingerprints with the other parties to find the difference"
+        )
+    signatures = sign_digest(founding.digest, party.open_root_keys())
+    file = exchange / f"{party.name}.countersignature.json"
+    countersignature = Countersignature(
+        format="tallystick/countersignature",
+        version=1,
+        party=party.name,
+        founding=founding.digest,
+        signatures=signatures,
+    )
+    publish_document(file, countersignature)
+    return founding, file
+
+
+def assemble_for_party(exchange: Path, party: PartyFolder) -> Founding:
+    """Assemble the founding, and check it against the party's own descriptor and against the files
+    that `assemble` wrote.
+    """
+    founding = assemble_founding(exchange, unix_ms())
+    own_copy = party.read_descriptor()
+    published_copy = founding.get_descriptor(party.name)
+    if own_copy.digest != published_copy.digest:
+        raise OperationalError(
+            f"the descriptor of {party.name} in {exchange} is not the one in {party.path}: its "
+            f"fingerprint is {published_copy.fingerprint}, and yours is {own_copy.fingerprint}"
+        )
+    genesis_file = exchange / "genesis.json"
+    invitation_file = exchange / "invitation.json"
+    advice = "does not follow from the descriptors; run `tallystick network assemble` again"
+    if genesis_file.exists() and load_genesis(genesis_file) != founding.build_genesis():
+        raise OperationalError(f"{genesis_file} {advice}")
+    fingerprint = founding.build_invitation().fingerprint
+    if invitation_file.exists() and read_invitation(invitation_file).fingerprint != fingerprint:
+        raise OperationalError(f"{invitation_file} {advice}")
+    return founding
