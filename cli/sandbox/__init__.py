@@ -1,1 +1,1 @@
-"""`tallystick sandbox`: a whole network on one machine, with staff, data and a simulated bank."""
+"""The `tallystick sandbox` commands."""

@@ -15,7 +15,7 @@ from tallystick.cli.command_groups import RootGroup, command_group
 from tallystick.common.child_processes import spawn_context
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank.service_process import end_with_parent
-from tallystick.deploy.sandbox.founding import Commands
+from tallystick.scripts.localnet.ceremony import Commands
 
 COMMAND_TIMEOUT_S: Final = 600
 

@@ -4,12 +4,11 @@ import asyncio
 import shutil
 import socket
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Final
 
-from tallystick.cli.sandbox.command_pool import CommandPool
 from tallystick.common.child_processes import tallystick_command
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank.runner import BankRunner
@@ -21,6 +20,7 @@ from tallystick.deploy.sandbox.seed_data import seed_payments
 from tallystick.deploy.sandbox.simulated_hub import SimulatedHub
 from tallystick.deploy.sandbox.web_proxy import serve_pages
 from tallystick.node.storage.folder_lock import IN_USE, FolderInUse, FolderLock
+from tallystick.wallet.errors import WalletError
 
 START_S_MAX: Final = 300
 
@@ -95,12 +95,14 @@ class SandboxRunner:
             await self._start_banks()
             return
         self._report("Founding a network and setting up two banks…")
-        start_nodes = partial(asyncio.get_running_loop().call_soon_threadsafe, self._start_nodes)
-        with closing(CommandPool(sandbox.folder, len(PARTIES))) as pool:
-            await asyncio.to_thread(provisioning.create_network, sandbox, pool.run, start_nodes)
+        try:
+            await provisioning.found_network(sandbox, self._start_nodes)
+            await provisioning.set_up_banks(sandbox)
             await self._start_banks()
             self._report("Adding customers and payments…")
-            await asyncio.to_thread(provisioning.fund_accounts, sandbox, pool.run)
+            await provisioning.fund_accounts(sandbox)
+        except WalletError as error:
+            raise OperationalError(f"cannot set up the sandbox: {error.message}") from None
         await seed_payments(sandbox)
         sandbox.is_complete = True
         sandbox.save()

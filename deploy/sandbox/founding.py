@@ -1,11 +1,7 @@
-"""Founds a network of separate parties on one machine, with the ceremony's own commands.
-
-The sandbox and the production test network share this code, and each runs the commands in its own
-way. Every party has a folder next to `exchange`.
-"""
+"""The ports, people and `bank.toml` that the sandbox and the production test network share."""
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,43 +18,6 @@ OFFICERS: Final = ("Olga Berg", "Omar Lindt")
 TREASURER: Final = "Tara Novak"
 """The only person who may pay alone."""
 LIST_FILE: Final = "own.csv"
-
-Commands = Mapping[str, Sequence[str]]
-"""The arguments of a `tallystick` command, by the party in whose folder it runs."""
-RunCommands = Callable[[Commands], Sequence[str]]
-"""Runs the commands concurrently, and returns the standard output of each."""
-
-
-def build_describe_options(name: str, first_port: int) -> list[str]:
-    """Return the options of `network describe` for a party that listens on loopback."""
-    return [
-        *("--as", name, "--folder", ".", "--host", HOST, f"--peer-port={first_port}"),
-        *(f"--api-port={first_port + API_OFFSET}", f"--books-port={first_port + BOOKS_OFFSET}"),
-    ]
-
-
-def found_network(
-    charter_options: Sequence[str],
-    founders: Commands,
-    run: RunCommands,
-    run_with_root_keys: RunCommands,
-    start_nodes: Callable[[], object],
-) -> None:
-    """Hold the ceremony, and return once the network is at the latest protocol level.
-
-    `founders` has each party's options for `network describe`. The caller starts the nodes, because
-    `network launch` would detach them.
-    """
-    author, folders = next(iter(founders)), ("../exchange", "--folder", ".")
-    run({author: ("network", "charter", "../exchange", *charter_options)})
-    describe = "network", "describe", "../exchange/charter.json"
-    run_with_root_keys({name: (*describe, *options) for name, options in founders.items()})
-    (assembly,) = run({author: ("network", "assemble", "../exchange", "--json")})
-    fingerprint = "--fingerprint", json.loads(assembly)["fingerprint"]
-    run_with_root_keys(dict.fromkeys(founders, ("network", "countersign", *folders, *fingerprint)))
-    run(dict.fromkeys(founders, ("network", "launch", *folders, "--configure-only")))
-    start_nodes()
-    run_with_root_keys(dict.fromkeys(founders, ("network", "launch", *folders, "--no-start")))
 
 
 def build_bank_settings(

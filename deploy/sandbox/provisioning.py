@@ -1,18 +1,46 @@
 """Creates a sandbox's network, banks, staff and ledger accounts, as their operators would."""
 
+import asyncio
 import json
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
+from itertools import product
+from pathlib import Path
 from typing import Final
 
 from tallystick.common.atomic_files import create_private_file
-from tallystick.deploy.bank.layout import SETTINGS_FILE, locate_profile
+from tallystick.common.errors import OperationalError, require_present
+from tallystick.deploy.bank.layout import PAYEES_TOKEN, SETTINGS_FILE, BankFolder, locate_profile
+from tallystick.deploy.bank.reconciliation import SetupRequest, SetupStatus, reconcile_bank
 from tallystick.deploy.bank.settings import to_login
+from tallystick.deploy.compliance.fraud_folder import read_opened_accounts
+from tallystick.deploy.credentials.token_files import read_token
+from tallystick.deploy.credentials.token_requests import issue_access_token
+from tallystick.deploy.founding.bank_template import write_bank_template
+from tallystick.deploy.founding.ceremony import (
+    countersign_founding,
+    publish_charter,
+    publish_genesis,
+)
+from tallystick.deploy.founding.charter import CharterOptions
+from tallystick.deploy.founding.launch import Launch, Waiting
+from tallystick.deploy.founding.party_config import set_books_listed
+from tallystick.deploy.founding.party_creation import DescriptorRequest, describe_party
+from tallystick.deploy.founding.party_folder import PartyFolder, PartySettings
+from tallystick.deploy.founding.party_launch import ensure_founder_config
 from tallystick.deploy.local_network.network_init import TOKEN_DAYS
 from tallystick.deploy.sandbox import founding, trigger_values
-from tallystick.deploy.sandbox.founding import RunCommands
 from tallystick.deploy.sandbox.layout import CENTRAL_BANK, PARTIES, STAFF, Sandbox, SandboxBank
+from tallystick.network.proofs.governance_records import ACCOUNT_OPENER, SETTLEMENT_ACCOUNT
+from tallystick.network.wire.genesis import Parameters
+from tallystick.server.auth.tokens import Scope
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.outcomes import Outcome, Settled
+from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.transport.secret_file import read_secret_text
 
+STEP_S_MAX: Final = 600
+"""How long the launch, or one transaction, may take."""
 BANK_BALANCE: Final = "1000000.00"
 CUSTOMER_BALANCE: Final = "5000.00"
 _UNATTENDED_LIMITS: Final = dict.fromkeys(
@@ -21,21 +49,90 @@ _UNATTENDED_LIMITS: Final = dict.fromkeys(
 """Nobody approves or reviews the other bank's payments."""
 
 
-def create_network(sandbox: Sandbox, run: RunCommands, start_nodes: Callable[[], object]) -> None:
-    """Found the network, in which each party runs a validator, and set up both banks."""
-    charter = ["--name=Sandbox", f"--governor={CENTRAL_BANK}"]
-    charter += [f"--validator={name}" for name in PARTIES]
-    charter += [f"--asset={code}" for code in founding.ASSETS]
-    founders = {
-        name: founding.build_describe_options(name, sandbox.get_first_port(name))
-        for name in PARTIES
-    }
-    founding.found_network(charter, founders, run, run, start_nodes)
+async def found_network(sandbox: Sandbox, start_nodes: Callable[[], None]) -> None:
+    """Found a network in which each party runs a validator, and bring it to the latest level.
+
+    The caller starts the nodes, so that they end with the sandbox.
+    """
+    exchange = sandbox.folder / "exchange"
+    charter = CharterOptions(
+        name="Sandbox",
+        engine="pbft",
+        parameters=Parameters(),
+        validators=PARTIES,
+        banks=(),
+        observers=(),
+        governors=(CENTRAL_BANK,),
+        threshold=0,
+        assets=founding.ASSETS,
+    )
+    _, charter_file = publish_charter(exchange, charter)
+    parties = {name: _create_party(sandbox, name, charter_file) for name in PARTIES}
+    fingerprint = publish_genesis(exchange).fingerprint
+    for party in parties.values():
+        countersign_founding(party, exchange, fingerprint)
+    launches = []
+    for party in parties.values():
+        record = ensure_founder_config(party, exchange)
+        write_bank_template(party, exchange)
+        launches.append(Launch(party, record, exchange, start_only=False))
+    set_books_listed(parties[CENTRAL_BANK], is_listed=False)
+    start_nodes()
+    await _run_launches(launches)
+
+
+def _create_party(sandbox: Sandbox, name: str, charter_file: Path) -> PartyFolder:
+    folder = sandbox.folder / name
+    first_port = sandbox.get_first_port(name)
+    settings = PartySettings(
+        version=1,
+        host=founding.HOST,
+        peer_port=first_port,
+        api_port=first_port + founding.API_OFFSET,
+        books_port=first_port + founding.BOOKS_OFFSET,
+        keystores=(),
+        governor_keystore="",
+        working_directory=str(folder),
+        vote_key_uri="",
+    )
+    folder.mkdir(mode=0o700)
+    party = PartyFolder(folder, name, settings)
+    describe_party(party, charter_file, DescriptorRequest())
+    return party
+
+
+async def _run_launches(launches: Iterable[Launch]) -> None:
+    """Run the launches together, and stop at the first failure, because each awaits the others."""
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            for launch in launches:
+                tasks.create_task(launch.run(STEP_S_MAX, None, _ignore_report))
+    except ExceptionGroup as errors:
+        error = errors.exceptions[0]
+        if isinstance(error, Waiting):
+            raise OperationalError(f"the sandbox's launch is still waiting for {error}") from None
+        raise error from None
+
+
+async def set_up_banks(sandbox: Sandbox) -> None:
+    """Set up both banks, one at a time, because Alembic's state is global to the process."""
     _write_settings(sandbox, sandbox.own, sandbox.other)
     _write_settings(sandbox, sandbox.other, sandbox.own)
-    unlist_books = ["network", "launch", "../exchange", "--folder=.", "--configure-only"]
-    setup = {bank.name: ["bank", "setup", "--yes"] for bank in (sandbox.own, sandbox.other)}
-    run(setup | {CENTRAL_BANK: [*unlist_books, "--no-books"]})
+    await _set_up_bank(sandbox.own, "awaiting_banks")
+    await _set_up_bank(sandbox.other, "complete")
+    await _set_up_bank(sandbox.own, "complete")  # the other bank's file now exists
+
+
+async def _set_up_bank(bank: SandboxBank, expected_status: SetupStatus) -> None:
+    result = await reconcile_bank(bank.folder, SetupRequest(timeout_s=0), _ignore_report)
+    context = result.setup.context
+    if result.status != expected_status or context.file.problems:
+        details = " ".join([*context.file.problems, *context.warnings])
+        raise OperationalError(f"the set-up of {bank.name} ended as {result.status}: {details}")
+
+
+def _ignore_report(_: str) -> None:
+    """Discard a step's progress. The sandbox reports only its phases."""
 
 
 def _write_settings(sandbox: Sandbox, bank: SandboxBank, counterparty: SandboxBank) -> None:
@@ -58,35 +155,66 @@ def _create_key(bank: SandboxBank, login: str) -> str:
     return founding.create_keystore(keystore, password).key.hex()
 
 
-def fund_accounts(sandbox: Sandbox, run: RunCommands) -> None:
+async def fund_accounts(sandbox: Sandbox) -> None:
     """Fund the running banks, and give each a customer with a ledger account.
 
     The user's bank gets no USD, so that its payments in USD are queued.
     """
     own, other = sandbox.own, sandbox.other
-
-    def issue(payee: str, amount: str, asset: str) -> None:
-        run({CENTRAL_BANK: ("issue", payee, amount, asset, "--as", CENTRAL_BANK)})
-
     customers = {
-        "Alice Weber": _open_account(own, "alice", run),
-        "Bob Martin": _open_account(other, "bob", run),
+        "Alice Weber": await _open_account(own, "alice"),
+        "Bob Martin": await _open_account(other, "bob"),
     }
-    for bank, asset in (own, "EUR"), (other, "EUR"), (other, "USD"):
-        issue(f"../exchange/{bank.name}.bank.json", BANK_BALANCE, asset)
-    for name, account in customers.items():
-        for asset in founding.ASSETS:
-            issue(account, CUSTOMER_BALANCE, asset)
-        run({bank.name: ("payees", "add", name, account, "--as=payees") for bank in (own, other)})
+    central_bank = PartyFolder.load(sandbox.folder / CENTRAL_BANK)
+    (root_key,) = central_bank.open_root_keys()
+    async with Wallet(
+        central_bank.path, root_key, token=central_bank.read_token(CENTRAL_BANK)
+    ) as issuer:
+        for bank, asset in (own, "EUR"), (other, "EUR"), (other, "USD"):
+            account = _read_role_account(bank, SETTLEMENT_ACCOUNT)
+            _require_settled(await issuer.issue(account, BANK_BALANCE, asset, timeout_s=STEP_S_MAX))
+        for account, asset in product(customers.values(), founding.ASSETS):
+            _require_settled(
+                await issuer.issue(account, CUSTOMER_BALANCE, asset, timeout_s=STEP_S_MAX)
+            )
+    for bank in own, other:
+        await _add_payees(bank, customers)
 
 
-def _open_account(bank: SandboxBank, login: str, run: RunCommands) -> str:
-    options = "--key", _create_key(bank, login), "--tier=1", "--as=account-opener", "--json"
-    account: str = json.loads(run({bank.name: ("account", "open", *options)})[0])["opened"]
-    holder = f"--subject={login}", f"--participant={bank.name}", f"--account={account}"
-    grant = "--scope=submit", "--scope=read:accounts", f"--days={TOKEN_DAYS}"
-    (token,) = run({bank.name: ("network", "token", ".", *holder, *grant)})
-    create_private_file(bank.locate_token(login), token.strip().encode())
+async def _open_account(bank: SandboxBank, login: str) -> str:
+    """Open a customer's account, write the files that `--as` reads, and return the account."""
+    keystore = BankFolder(bank.folder).keystore(ACCOUNT_OPENER)
+    signer = LocalSigner.from_keystore(
+        keystore, read_secret_text(keystore.with_suffix(".password"))
+    )
+    opener = _read_role_account(bank, ACCOUNT_OPENER)
+    key = bytes.fromhex(_create_key(bank, login))
+    async with Wallet(
+        bank.folder, signer, opener, read_token(bank.locate_token(ACCOUNT_OPENER))
+    ) as wallet:
+        outcome = _require_settled(await wallet.open_account([key], tier=1, timeout_s=STEP_S_MAX))
+    account = require_present(outcome.opened, "no account was opened").hex()
+    scopes = Scope.SUBMIT, Scope.READ_ACCOUNTS
+    issued = issue_access_token(bank.folder, login, scopes, bank.name, TOKEN_DAYS, [account])
+    create_private_file(bank.locate_token(login), issued.token.encode())
     bank.locate_wallet_file(login, "account").write_text(account)
     locate_profile(bank.folder, login).write_text(json.dumps({"account": account}))
     return account
+
+
+async def _add_payees(bank: SandboxBank, customers: Mapping[str, str]) -> None:
+    payees = [{"name": name, "account": account} for name, account in customers.items()]
+    async with Wallet(bank.folder, token=read_token(bank.locate_token(PAYEES_TOKEN))) as wallet:
+        result = await wallet.books.payees.add(payees)
+    if result.wrong:
+        raise OperationalError(f"{bank.name} refused a sample payee: {result.wrong[0].sentence}")
+
+
+def _read_role_account(bank: SandboxBank, role: str) -> str:
+    return read_opened_accounts(BankFolder(bank.folder).fraud_config)[role]
+
+
+def _require_settled(outcome: Outcome) -> Settled:
+    if not isinstance(outcome, Settled):
+        raise OperationalError(f"a transaction that sets up the sandbox did not settle: {outcome}")
+    return outcome

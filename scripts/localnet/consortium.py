@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from localnet.ceremony import Commands, build_describe_options, found_network
 from localnet.network import (
     BOOKS,
     OBSERVER,
@@ -83,7 +84,7 @@ class Party(LocalNetwork):
     def describe_options(self) -> list[str]:
         keys = self.root_keys.sources
         return [
-            *founding.build_describe_options(self.name, self.first_port),
+            *build_describe_options(self.name, self.first_port),
             *(f"--keystore={key}" for key in keys),
             *([f"--threshold={len(keys)}"] if len(keys) > 1 else []),
         ]
@@ -188,7 +189,7 @@ class Consortium:
             *([f"--threshold={threshold}"] if len(governors) > 1 else []),
             *charter_options,
         )
-        founding.found_network(
+        found_network(
             charter,
             {party.name: party.describe_options for party in founders},
             self._run_commands,
@@ -199,7 +200,7 @@ class Consortium:
         genesis = json.loads((self.folder / "genesis.json").read_text())
         self.bank_ids |= {bank["name"]: bank["id"] for bank in genesis["participants"]}
 
-    def _run_commands(self, commands: founding.Commands, with_root_keys: bool = False) -> list[str]:
+    def _run_commands(self, commands: Commands, with_root_keys: bool = False) -> list[str]:
         def run(name: str) -> str:
             return self.parties[name].run(*commands[name], with_root_keys=with_root_keys)
 
