@@ -217,7 +217,7 @@ def move_database(
     makes the old database read-only, deletes the old key database and updates your settings. If it
     is interrupted, run it again.
     """
-    from tallystick.cli.bank.database_move import move_bank_database
+    from tallystick.deploy.bank.database_move import move_bank_database
 
     row_count, store_file = move_bank_database(file, to, keys_to)
     if store_file is None:

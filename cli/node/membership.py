@@ -36,8 +36,8 @@ def replace_validator(
     network.json. Sign with your bank's root account. Run the command again to resume after an
     interruption or once the approval file is signed.
     """
-    from tallystick.cli.node.activation import SignaturesRequired
-    from tallystick.cli.node.replacement import replace_with_spare
+    from tallystick.deploy.validator.activation import SignaturesRequired
+    from tallystick.deploy.validator.replacement import replace_with_spare
     from tallystick.server.process.log_setup import configure_logging
 
     configure_logging("replace", "error")
@@ -68,7 +68,7 @@ def rotate_keys(config: Config, *, force: ForceChange = False, sender: Sending) 
     The old keys are destroyed once the validator has voted with the new ones. To finish a rotation
     that was interrupted or needed several signatures, run the command again.
     """
-    from tallystick.cli.node.key_rotation import KeyRotation, RotatedKeys, open_rotation
+    from tallystick.deploy.validator.key_rotation import KeyRotation, RotatedKeys, open_rotation
 
     settings = load_node_settings(config)
 

@@ -40,7 +40,7 @@ def run(
         return
     import plyvel  # noqa: F401  # report a missing library before anything is created
 
-    from tallystick.cli.sandbox.runner import SandboxRunner, lock_sandbox
+    from tallystick.deploy.sandbox.runner import SandboxRunner, lock_sandbox
     from tallystick.server.process.supervisor import Supervisor, run_service
 
     if find_library("gomp") is None:  # the exact check takes a second

@@ -6,10 +6,10 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.founding.options import Folder, PasswordFile, ask_password, exit_on_error
-from tallystick.cli.site.move import move_party
-from tallystick.cli.site.refresh import refresh_addresses
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import show_json
+from tallystick.deploy.site.move import move_party
+from tallystick.deploy.site.refresh import refresh_addresses
 from tallystick.wallet.core.display_text import escape_controls
 
 

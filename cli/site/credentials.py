@@ -8,9 +8,9 @@ import typer
 from tallystick.cli.founding.options import Folder, exit_on_error
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import print_result
-from tallystick.cli.site.certificates import renew_certificates
-from tallystick.cli.site.issuer import rotate_token_issuer
-from tallystick.cli.site.revocation import revoke_access_token
+from tallystick.deploy.site.certificates import renew_certificates
+from tallystick.deploy.site.issuer import rotate_token_issuer
+from tallystick.deploy.site.revocation import revoke_access_token
 from tallystick.network.transport.tls import VALID_DAYS
 
 

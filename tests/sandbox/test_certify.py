@@ -155,7 +155,7 @@ def test_example_hub_passes_certification(sandbox, monkeypatch):
         return output.getvalue()
 
     # Starting Python for each of the 19 commands would double the test's duration.
-    monkeypatch.setattr("tallystick.cli.sandbox.certify.commands._HubControl._run", run_in_process)
+    monkeypatch.setattr("tallystick.cli.sandbox.certify._HubControl._run", run_in_process)
     result = run_certify(sandbox, "--json", "--command=hub.py")
     assert result.exit_code == 0, result.output
     assert json.loads(result.stdout) == {"passed": True, "mistakes": dict.fromkeys(SCENARIOS)}

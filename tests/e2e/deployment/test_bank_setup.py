@@ -916,7 +916,7 @@ def test_bank_rotates_its_issuer_and_moves_behind_nat_with_offline_root_keys(
     assert "1 of the root keys to sign" in run(*move, "--timeout=0", code=3).output
     assert "192.0.2.10" not in alpha.public_file.read_text()
     sign = lambda _: alpha.sign_offline(*unlock_root(alpha))  # noqa: E731
-    monkeypatch.setattr("tallystick.cli.site.move.time", Mock(monotonic=lambda: 0, sleep=sign))
+    monkeypatch.setattr("tallystick.deploy.site.move.time", Mock(monotonic=lambda: 0, sleep=sign))
     run(*move)
     assert "https://192.0.2.10:" in json.loads(alpha.public_file.read_text())["gateway"]["url"]
     assert load_gateway_config(alpha.folder / "iso/iso.toml").listen.startswith("0.0.0.0:")

@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
 from localnet.waiting import TIMEOUT_S, wait_until_async
-from tallystick.cli.site import refresh
+from tallystick.deploy.site import refresh
 from tallystick.network.transport import peer_connections, peer_listener, peer_messages
 from tallystick.network.transport.address_descriptor import (
     DESCRIPTORS,

@@ -11,7 +11,6 @@ import pytest
 from msgspec import structs
 
 from tallystick import LocalSigner
-from tallystick.cli.site.move import _Site
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank.checks import BankChecks
 from tallystick.deploy.bank.instances import select_instance, write_instance_settings
@@ -23,6 +22,7 @@ from tallystick.deploy.bank.setup_approval import SetupApproval, Step
 from tallystick.deploy.founding.party_folder import PartyFolder, PartySettings
 from tallystick.deploy.onboarding.token_issuers import add_revocation
 from tallystick.deploy.settings_edits import apply_edits, merge_values
+from tallystick.deploy.site.move import _Site
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id

@@ -4,9 +4,9 @@ import socket
 
 import pytest
 
-from tallystick.cli.sandbox.runner import lock_sandbox
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.sandbox.layout import PORT_COUNT, Sandbox
+from tallystick.deploy.sandbox.runner import lock_sandbox
 from tallystick.testing import free_base_port
 
 

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 from joserfc import jwt
 from joserfc.jwk import ECKey
 
-from tallystick.cli.site import issuer
 from tallystick.deploy.credentials import tokens
+from tallystick.deploy.site import issuer
 from tallystick.server.auth.key_rotation import apply_rotations
 
 

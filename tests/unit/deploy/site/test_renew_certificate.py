@@ -6,7 +6,7 @@ import pytest
 from typer.testing import CliRunner
 
 from tallystick.__main__ import app
-from tallystick.cli.site.certificates import reissue
+from tallystick.deploy.site.certificates import reissue
 from tallystick.network.transport.tls import Identity, create_tls_identity
 
 

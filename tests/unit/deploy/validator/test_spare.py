@@ -13,12 +13,12 @@ from typer.testing import CliRunner
 
 from tallystick.cli.members import commands as membership
 from tallystick.cli.node.commands import node_app
-from tallystick.cli.node.replacement import _update_endpoint
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
 from tallystick.deploy.onboarding.add_peer import add_peer
 from tallystick.deploy.onboarding.node_descriptors import Card
 from tallystick.deploy.validator import spare_node
+from tallystick.deploy.validator.replacement import _update_endpoint
 from tallystick.deploy.validator.spare_node import prepare_spare
 from tallystick.network.transport.tls import create_tls_identity
 from tallystick.network.wire import bls

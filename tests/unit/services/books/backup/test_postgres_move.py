@@ -9,9 +9,9 @@ from types import SimpleNamespace
 import pytest
 from sqlalchemy import text
 
-from tallystick.cli.bank import database_move
 from tallystick.cli.bank.operations import move_database
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank import database_move
 from tallystick.services.books.backup import postgres_move
 from tallystick.services.books.backup.key_reconciliation import prepare_databases
 from tallystick.services.database.read_snapshot import Books

@@ -8,7 +8,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from tallystick.cli.site.certificates import find_books_identity, reissue
 from tallystick.common.address import HostPort
 from tallystick.common.atomic_files import write_output
 from tallystick.common.errors import OperationalError
@@ -21,6 +20,7 @@ from tallystick.deploy.onboarding.add_peer import reload_node
 from tallystick.deploy.onboarding.node_descriptors import UNREACHABLE_HOSTS, check_node_address
 from tallystick.deploy.onboarding.node_setup import select_listen_address, select_local_host
 from tallystick.deploy.settings_edits import apply_edits, read_text_and_values
+from tallystick.deploy.site.certificates import find_books_identity, reissue
 from tallystick.deploy.site.files import (
     NODE_SECTIONS,
     edit_settings,

@@ -12,11 +12,11 @@ from json import dumps, loads
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from tallystick.cli.node.activation import RootAccess, activate_spare
 from tallystick.common.address import HostPort
 from tallystick.common.atomic_files import sync_folder, write_output
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.settings_edits import apply_edits, read_text_and_values
+from tallystick.deploy.validator.activation import RootAccess, activate_spare
 from tallystick.deploy.validator.ledger_download import download_ledger
 from tallystick.deploy.validator.spare_node import prepare_spare
 from tallystick.network.transport.tls import spki_hash

@@ -1,1 +1,0 @@
-"""Certifies a payment hub by playing scenarios against it in the sandbox."""
