@@ -117,7 +117,8 @@ def export(
 ) -> None:
     """Export each completed day's ledger data to Parquet files, keeping days already exported."""
     require_module("pyarrow", "export")
-    from tallystick.cli.audit.export import Sources, export_days
+    from tallystick.cli.audit.export import export_days
+    from tallystick.node.maintenance.export.block_sources import Sources
 
     block_sources = Sources(sources or (), config, genesis, key or (), token, node, certificate)
     export_days(block_sources, to, None if through is None else through.date(), as_json)

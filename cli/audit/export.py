@@ -1,9 +1,7 @@
 """Implements `tallystick audit export` and `tallystick audit verify`."""
 
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from collections.abc import Sequence
 from datetime import date, timedelta
 from pathlib import Path
 from tempfile import gettempdir
@@ -15,31 +13,14 @@ from tallystick.cli.operator_support.options import load_node_settings
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError, format_error
+from tallystick.node.maintenance.export.block_sources import Sources, open_block_source
 from tallystick.node.maintenance.export.exporter import Exporter
 from tallystick.node.maintenance.export.manifest import Manifest
 from tallystick.node.maintenance.export.mismatch import Mismatch
-from tallystick.node.maintenance.export.node_blocks import ChainedBlockSource
 from tallystick.node.maintenance.export.tables import utc_date
-from tallystick.node.maintenance.ledger_source import load_keys, load_node_keys, read_genesis
-from tallystick.node.maintenance.node_client import NodeClient
-from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.replay.history import History
-from tallystick.node.maintenance.replay.history_sources import open_history
+from tallystick.node.maintenance.ledger_source import read_genesis
 from tallystick.node.maintenance.replay.problems import ReplayError
 from tallystick.node.storage.folder_lock import FolderInUse
-
-
-@dataclass(frozen=True, slots=True)
-class Sources:
-    """The options that say where to read blocks."""
-
-    folders: Sequence[Path]
-    config: Path | None
-    genesis: Path | None
-    keys: Sequence[str]
-    token: Path | None
-    node: str | None
-    certificate: Path | None
 
 
 def export_days(sources: Sources, folder: Path, through: date | None, as_json: bool) -> None:
@@ -51,7 +32,8 @@ def export_days(sources: Sources, folder: Path, through: date | None, as_json: b
         fail(f"{through} has not ended in UTC; set --through to an earlier day")
     problem: dict[str, object] | None = None
     try:
-        with _open_block_source(sources) as source:
+        settings = None if sources.config is None else load_node_settings(sources.config)
+        with open_block_source(sources, settings) as source:
             exporter = Exporter(folder, source.history.genesis, source, through, display)
             if not as_json:
                 exporter.on_day = _print_exported_day
@@ -165,43 +147,3 @@ def _print_exported_day(manifest: Manifest) -> None:
         f"{manifest.tables['transactions'].rows:,} transactions"
     )
     typer.echo(("\r\x1b[K" if sys.stderr.isatty() else "") + line, err=True)
-
-
-@contextmanager
-def _open_block_source(sources: Sources) -> Iterator[ChainedBlockSource]:
-    """Open the folders and, if there is a token, the running node."""
-    settings = None if sources.config is None else load_node_settings(sources.config)
-    if sources.token is None:
-        if sources.node is not None or sources.certificate is not None:
-            raise OperationalError("reading from a running node requires --token")
-        history_context = open_history(
-            sources.folders, sources.config, sources.genesis, sources.keys
-        )
-        with history_context as (history, _):
-            yield ChainedBlockSource(history)
-        return
-    token = sources.token.read_bytes().decode("ascii", "ignore").strip()
-    if not token or not token.isprintable():
-        raise OperationalError(f"{sources.token} must contain one access token and nothing else")
-    if sources.node is not None and sources.certificate is not None:
-        node = NodeClient.from_url(sources.node, sources.certificate, token)
-    elif settings is not None and sources.node is None:
-        certificate = sources.certificate or settings.tls_certificate
-        node = NodeClient(settings.api_host, settings.api_port, certificate, token)
-    else:
-        raise OperationalError("--token requires --config, or --node with --certificate")
-    genesis = sources.genesis or (None if settings is None else settings.genesis)
-    if genesis is None:
-        raise OperationalError("--genesis is required: give your own copy of the genesis file")
-    with ExitStack() as stack:
-        if sources.folders:
-            history_context = open_history(sources.folders, None, genesis, sources.keys)
-            history, _ = stack.enter_context(history_context)
-        else:
-            history = History(read_genesis(genesis))
-        if settings is not None and settings.storage.archive is not None:
-            keys = (*load_keys(sources.keys), *load_node_keys(settings))
-            archive = Archive(settings.storage.archive, keys)
-            if archive.has_files:
-                history.add_archive(archive)
-        yield ChainedBlockSource(history, node)

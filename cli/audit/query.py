@@ -1,6 +1,5 @@
 """Implements `tallystick audit query`, which runs SQL on an export with DuckDB."""
 
-import glob
 import math
 from collections.abc import Iterator, Sequence
 from decimal import Decimal
@@ -10,20 +9,10 @@ from typing import Final
 import duckdb
 
 from tallystick.cli.operator_support.output import fail, print_result
-from tallystick.node.maintenance.export.tables import views_sql
+from tallystick.node.maintenance.export.sql_views import connect_to_export
 
 ROWS_MAX: Final = 100_000
 """Maximum number of rows to print. `COPY` writes a result of any size to a file."""
-
-
-def connect_to_export(folder: Path) -> duckdb.DuckDBPyConnection:
-    """Return an in-memory database in UTC, with one view per table of the export.
-
-    The views are defined by this release, and not read from the folder, which may be untrusted.
-    """
-    connection = duckdb.connect(config={"autoinstall_known_extensions": False})
-    connection.execute(views_sql(f"{glob.escape(str(folder.resolve()))}/"))
-    return connection
 
 
 def run_query(folder: Path, sql: str, as_json: bool) -> None:

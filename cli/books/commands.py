@@ -4,7 +4,6 @@ import asyncio
 import json
 import sys
 from contextlib import closing
-from dataclasses import replace
 from functools import partial
 from getpass import getuser
 from pathlib import Path
@@ -26,16 +25,14 @@ from tallystick.cli.operator_support.output import (
     print_result,
 )
 from tallystick.deploy.bank.restore_record import mark_restored_folder
+from tallystick.deploy.onboarding.books_setup import set_up_books
 from tallystick.network.proofs.payment_details import parse_account
-from tallystick.network.wire.errors import Refused
-from tallystick.node.storage.folder_contents import is_folder_unused
-from tallystick.services.books.app.bootstrap import NAME, BooksPlan, create_books_folder
+from tallystick.services.books.app.bootstrap import BooksPlan
 from tallystick.services.books.backup.creation import create_backup
 from tallystick.services.books.backup.manifest import read_manifest
 from tallystick.services.books.backup.reporting import report_backup
 from tallystick.services.books.backup.stores import open_backup_store
 from tallystick.services.database.read_snapshot import Books
-from tallystick.services.database.shard import resolve_configured_shard
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.services.runtime.books_config import UNLISTED_BOOKS, database_url, load_config
 from tallystick.services.sql.leases import create_lease_table
@@ -403,22 +400,8 @@ def init(
     """
     if network.is_dir():
         network = network / "network.json"
-    if missing_paths := [str(path) for path in (network, token, jwks) if not path.is_file()]:
-        fail(f"{missing_paths[0]}: no such file")
-    if not is_folder_unused(folder):
-        fail(f"{folder} is not empty")
-    _check_input_files(network, token, jwks)
-    genesis = NetworkFile.load(network).genesis
-    bank_ids = sorted(resolve_configured_shard(banks or (), genesis) or ())
-    if feed and len(bank_ids) != 1:
-        fail("--feed requires exactly one --bank")
-    name = "-".join([NAME, *map(str, bank_ids[:4])])
-    plan = BooksPlan(folder, network, token, jwks, port, host, name, tuple(bank_ids), feed)
-    if owner:
-        (owner_bank,) = resolve_configured_shard([owner], genesis) or (0,)
-        plan = replace(plan, owner_bank=owner_bank)
-    entry = create_books_folder(plan)
-    network_entry = {"book_shards" if bank_ids else "books": [entry]}
+    plan = BooksPlan(folder, network, token, jwks, port, host)
+    network_entry = set_up_books(plan, banks or (), owner, feed=feed)
     entry_json = json.dumps(network_entry, indent=2)
     print_result(
         as_json,
@@ -427,24 +410,3 @@ def init(
         f"Add this to {network} so that wallets can find the books service:",
         entry_json,
     )
-
-
-def _check_input_files(network: Path, token: Path, jwks: Path) -> None:
-    """Exit with an error if an input file is invalid. The books service would otherwise report it
-    only at startup.
-    """
-    from joserfc.errors import JoseError
-
-    from tallystick.server.auth.jwks import load_jwks
-    from tallystick.server.auth.tokens import verify_jws
-
-    NetworkFile.load(network)
-    try:
-        keys = load_jwks(jwks.read_bytes())
-    except (ValueError, JoseError) as error:
-        fail(f"{jwks} is not a valid set of identity provider public keys: {error}")
-    try:
-        verify_jws(token.read_text("utf-8").strip(), keys)
-    except (Refused, UnicodeDecodeError) as error:
-        reason = error.detail if isinstance(error, Refused) else "not a text file"
-        fail(f"the token in {token} cannot be verified with the keys in {jwks}: {reason}")

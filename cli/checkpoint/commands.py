@@ -2,6 +2,7 @@
 genesis file.
 """
 
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -21,29 +22,20 @@ from tallystick.cli.wallet_support.wallet_factory import load_genesis_file
 from tallystick.network.proofs import checkpoints
 from tallystick.network.proofs.checkpoints import (
     CheckpointDocument,
-    checkpoint_from_bytes,
     transparency_log_origin,
-    verify_checkpoint,
-    verify_signed_note,
 )
-from tallystick.network.proofs.log_tiles import fetch_verified_block_hash, verify_log_consistency
-from tallystick.network.proofs.receipts import EpochStep
 from tallystick.network.proofs.signed_notes import (
-    COSIGNATURE_V1,
-    NoteKey,
-    SignedNote,
-    find_cosignature_time_s,
     parse_note,
     parse_vkey,
-    verify_note_signatures,
 )
-from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED, Check
-from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.errors import Untrusted
+from tallystick.wallet.verification.checkpoint_audit import (
+    audit_history,
+    verify_checkpoint_signatures,
+)
 
 app = top_level_group("checkpoint")
 
@@ -96,7 +88,7 @@ def verify(
         else:
             note = parse_note(content)
             epochs = () if by is None else checkpoints.checkpoint_from_bytes(read_proof(by)).epochs
-            checks = _verify_checkpoint_signatures(note, trusted_genesis, witness_keys, epochs)
+            checks = verify_checkpoint_signatures(note, trusted_genesis, witness_keys, epochs)
             summary = {
                 "height": note.head.size - 1,
                 "link": None,
@@ -138,23 +130,8 @@ def audit(
     trusted_genesis = load_genesis_file(genesis)
     fetch = make_tile_fetcher(tiles)
     try:
-        document = checkpoint_from_bytes(fetch("checkpoint.json"))
-        result = verify_checkpoint(document, trusted_genesis)
-        checks = list(result.checks)
-        if result.ok:
-            head = document.checkpoint.statement.head(trusted_genesis)
-            target_height = head.size - 1 if height is None else height
-            block_hash = fetch_verified_block_hash(fetch, head, target_height)
-            message = (
-                f"block hash {block_hash.hex()} is included at height {target_height} "
-                f"of {head.size - 1}"
-            )
-            checks.append(Check("tiles", True, message))
-            if since is not None:
-                old_head = parse_note(read_proof(since)).head
-                verify_log_consistency(fetch, old_head, head)
-                message = f"the earlier history of {old_head.size} blocks is a prefix of this one"
-                checks.append(Check("growth", True, message))
+        read_earlier_note = None if since is None else partial(read_proof, since)
+        checks = audit_history(fetch, trusted_genesis, height, read_earlier_note)
     except Refused as refusal:
         hint = "Do not trust these files. Try another source for the same network."
         error = Untrusted(
@@ -176,38 +153,6 @@ def _summarize_checkpoint(document: CheckpointDocument) -> dict[str, int | bytes
         "link": statement.link,
         "history_root": statement.history_root,
     }
-
-
-def _verify_checkpoint_signatures(
-    note: SignedNote,
-    genesis: Genesis,
-    witnesses: list[NoteKey],
-    epochs: tuple[EpochStep, ...],
-) -> list[Check]:
-    """Verify a note's validator signatures and then each witness's cosignature."""
-
-    verifier = Verifier(genesis)
-    height = note.head.size - 1
-
-    def check_signatures(proven_members: MemberSet) -> str:
-        # A note names no epoch, so its height selects the keys that may sign it.
-        members = verifier.trust.find_later_members(proven_members, height) or proven_members
-        signers = ", ".join(map(str, verify_signed_note(note, genesis, members)))
-        return (
-            f"validators {signers} signed tree size {note.head.size}; {members.quorum} of "
-            f"{len(members)} are needed"
-        )
-
-    result = verifier.verify_signed_statement(epochs, height, check_signatures, "note")
-    checks = list(result.checks)
-    if not result.ok:
-        return checks
-    for key in witnesses:
-        if key.type != COSIGNATURE_V1 or not verify_note_signatures(note, [key]):
-            raise Refused(RejectReason.BAD_CERTIFICATE, f"{key.name} has not cosigned the note")
-        message = f"{key.name} cosigned the note at {find_cosignature_time_s(note, key)} s"
-        checks.append(Check("witness", True, message))
-    return checks
 
 
 def _print_verification(

@@ -1,1 +1,1 @@
-"""`tallystick liquidity`: simulates a day of payments offline, with and without netting."""
+"""The `tallystick liquidity` commands."""

@@ -12,17 +12,16 @@ from tallystick.cli.fraud.history_options import parse_column_options
 from tallystick.cli.liquidity import report
 from tallystick.cli.liquidity.chart import render_chart
 from tallystick.cli.liquidity.payment_day import (
-    OWN_BANK,
     DayOptions,
     PaymentDay,
-    normalize_bank_name,
     read_payment_day,
+    resolve_focus_bank,
 )
 from tallystick.cli.liquidity.simulation import simulate
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.atomic_files import check_writable, write_output
-from tallystick.network.wire.errors import Refused, bad_field_error
+from tallystick.network.wire.errors import Refused
 from tallystick.wallet.core.payment_table import FILE_BYTES_MAX
 from tallystick.wallet.tabular.clock_times import parse_time_of_day
 from tallystick.wallet.tabular.typed_times import parse_date
@@ -86,7 +85,7 @@ def simulate_file(
         if chart is not None:
             check_writable(chart)
         payment_day = _read_payment_file(file, asset, day, sheet, columns, date_order, opens)
-        focus_bank = _resolve_focus_bank(payment_day, bank)
+        focus_bank = resolve_focus_bank(payment_day, bank)
         with typer.progressbar(
             simulate(payment_day, percents, step, focus_bank, os.cpu_count() or 1),
             length=len(percents),
@@ -125,19 +124,3 @@ def _parse_liquidity_levels(text: str) -> list[int]:
     if not 1 <= len(parts) <= LEVELS_MAX or not valid.issuperset(parts):
         raise typer.BadParameter(f"--levels must be 1 to {LEVELS_MAX} whole numbers from 0 to 100")
     return sorted(set(map(int, parts)))
-
-
-def _resolve_focus_bank(day: PaymentDay, name: str) -> int | None:
-    """Return the bank to report on. For one bank's own file, that bank is the default."""
-    indexes = {normalize_bank_name(bank): index for index, bank in enumerate(day.banks)}
-    focus = indexes.get(normalize_bank_name(name) or OWN_BANK)
-    if name and focus is None:
-        detail = f"there is no bank {name!r}; the file has {', '.join(map(repr, day.banks[:10]))}"
-        raise bad_field_error(detail)
-    if focus is not None and all(payment.payer != focus for payment in day.payments):
-        detail = (
-            f"{day.banks[focus]!r} has no outgoing payments; name it as a payer, or mark them with "
-            "a direction column or negative amounts"
-        )
-        raise bad_field_error(detail)
-    return focus

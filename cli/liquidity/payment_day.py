@@ -20,13 +20,11 @@ from tallystick.network.iso20022.identifier_codes import normalize_bic
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.money import asset_decimals, parse_amount
 from tallystick.network.wire.transactions import Priority
-from tallystick.services.fraud.history.cells import parse_result
 from tallystick.services.fraud.history.columns import (
     find_columns,
     format_unused_headers,
     normalize_word,
 )
-from tallystick.services.fraud.payment_record import PaymentResult
 from tallystick.wallet.core.payment_table import read_tables
 from tallystick.wallet.tabular.amount_parser import (
     DecimalSeparator,
@@ -34,6 +32,7 @@ from tallystick.wallet.tabular.amount_parser import (
     normalize_amount,
 )
 from tallystick.wallet.tabular.cell_amounts import read_cell_amount
+from tallystick.wallet.tabular.cell_spellings import parse_status
 from tallystick.wallet.tabular.rows import Row, Table, strip_cell
 from tallystick.wallet.tabular.typed_times import DATE, DateOrder, infer_date_order
 
@@ -308,7 +307,7 @@ class _RowReader:
 
     def _is_rejected(self, row: Row) -> bool:
         try:
-            return parse_result(self.get_cell(row, "status")) is PaymentResult.REJECTED
+            return parse_status(self.get_cell(row, "status")) == "rejected"
         except ValueError as error:
             raise bad_field_error(f"{error}, or ignore the column with --column status=") from None
 
@@ -376,3 +375,19 @@ def _split_sign(text: str) -> tuple[str, bool]:
     """Return an amount without its sign, and whether it is negative."""
     match = _NEGATIVE.fullmatch(text)
     return (text.removeprefix("+"), False) if match is None else ("".join(match.groups("")), True)
+
+
+def resolve_focus_bank(day: PaymentDay, name: str) -> int | None:
+    """Return the bank to report on. For one bank's own file, that bank is the default."""
+    indexes = {normalize_bank_name(bank): index for index, bank in enumerate(day.banks)}
+    focus = indexes.get(normalize_bank_name(name) or OWN_BANK)
+    if name and focus is None:
+        detail = f"there is no bank {name!r}; the file has {', '.join(map(repr, day.banks[:10]))}"
+        raise bad_field_error(detail)
+    if focus is not None and all(payment.payer != focus for payment in day.payments):
+        detail = (
+            f"{day.banks[focus]!r} has no outgoing payments; name it as a payer, or mark them with "
+            "a direction column or negative amounts"
+        )
+        raise bad_field_error(detail)
+    return focus

@@ -3,11 +3,9 @@ subject requests.
 """
 
 import json
-import re
 import shlex
-from collections.abc import Sequence
 from dataclasses import replace
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -30,23 +28,20 @@ from tallystick.cli.personal_data.report import (
 )
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.common.clock import unix_ms
-from tallystick.common.errors import OperationalError
-from tallystick.network.wire.genesis import genesis_hash
 from tallystick.services.books.people import erasure, person_separation
-from tallystick.services.books.people.erasure import fetch_all_payments, load_subject_data
+from tallystick.services.books.people.certified_erasure import (
+    ErasureForbidden,
+    erase_and_certify,
+    log_access,
+)
+from tallystick.services.books.people.erasure import (
+    SubjectData,
+    fetch_all_payments,
+    load_subject_data,
+)
 from tallystick.services.books.people.person_separation import separate_corrected_people
 from tallystick.services.database.read_snapshot import Books
-from tallystick.services.database.store.access_log import (
-    OPERATOR_AUTHOR,
-    Access,
-    append_access_log_entry,
-)
-from tallystick.services.database.tables.cases import OPERATOR
-from tallystick.services.personal_data.erasure_certificate import (
-    ErasureStatement,
-    sign_erasure_certificate,
-)
-from tallystick.services.personal_data.identifiers import NAME, fold_text, identifiers_for_query
+from tallystick.services.personal_data.identifiers import NAME, identifiers_for_query
 from tallystick.services.personal_data.vault import PersonId
 
 if TYPE_CHECKING:
@@ -68,7 +63,7 @@ def show(person: Person, config: BooksConfigFile, as_json: Json = False) -> None
 
     async def show_person(books: Books, settings: "BooksConfig") -> None:
         data = await load_subject_data(books, KINDS, await _find_person(books, person))
-        await _log_access(books, "view", data.subject.ids[0])
+        await log_access(books, "view", data.subject.ids[0])
         today = datetime.now(UTC).date()
         document = subject_data_to_json(data, settings.keep_years, today)
         print_result(as_json, document, *format_subject_data(data, settings.keep_years, today))
@@ -90,7 +85,7 @@ def export(
     async def export_person(books: Books, settings: "BooksConfig") -> None:
         check_writable(output, private=True)
         data = await load_subject_data(books, KINDS, await _find_person(books, person))
-        await _log_access(books, "export", data.subject.ids[0])
+        await log_access(books, "export", data.subject.ids[0])
         # A legal hold would tell the person that they, or a counterparty, are under investigation.
         disclosed_data = replace(data, hold=None, protected_count=0)
         document = subject_data_to_json(
@@ -278,48 +273,24 @@ async def _erase_person(
     as_json: bool,
 ) -> None:
     """Erase a person if nothing forbids it, and write the signed certificate to `file`."""
-    check_writable(file, replace=False)
-    data = await erasure.load_subject_data(books, KINDS, person)
-    now = datetime.now(UTC)
-    retention = settings.keep_years, now.date()
-    obstacles = data.find_erasure_blockers(*retention) or await books.database.read(
-        erasure.find_confidential_blockers, books.keys, KINDS, data.subject, *retention
-    )
-    if obstacles:
-        raise CommandError(
-            "MAY_NOT_ERASE",
-            *(f"this person may not be erased: {obstacle}" for obstacle in obstacles),
-        )
-    _check_request_reference(request_reference, data.subject.identifiers)
-    signing_credentials = settings.tls_key.read_bytes(), settings.tls_certificate.read_bytes()
-    network = genesis_hash(books.genesis).hex()
-    certificate = ErasureStatement(
-        settings.name, network, request_reference, "", settings.keep_years, 0, {}
-    )
-    # Check the signing key before erasing anything.
-    sign_erasure_certificate(certificate, *signing_credentials)
-    if not skip_confirmation:
-        typer.echo("\n".join(format_subject_data(data, settings.keep_years, now.date())), err=True)
-        typer.confirm("Permanently erase this person?", abort=True, err=True)
-    await _log_access(books, "erasure", person)
-    scrub_error = None
+
+    def confirm(data: SubjectData, today: date) -> None:
+        if not skip_confirmation:
+            typer.echo("\n".join(format_subject_data(data, settings.keep_years, today)), err=True)
+            typer.confirm("Permanently erase this person?", abort=True, err=True)
+
     try:
-        key_count, deleted_records = await erasure.erase_subject(books, KINDS, data.subject)
-    except erasure.ScrubFailed as error:  # the person is gone, so only this run can certify it
-        key_count, deleted_records, scrub_error = error.keys, error.records, error
-    erased_at = datetime.now(UTC).isoformat(timespec="seconds")
-    key_ids = [key_id.hex() for key_id in data.subject.ids]
-    certificate = replace(
-        certificate, erased_at=erased_at, keys=key_count, records=deleted_records, key_ids=key_ids
-    )
-    content = sign_erasure_certificate(certificate, *signing_credentials)
-    namesakes = _find_namesakes(books, data.subject.identifiers)
-    write_output(file, content, replace=False)
-    if scrub_error is not None:
-        raise CommandError(
-            "ERASURE_INCOMPLETE", str(scrub_error), f"the erasure certificate was written to {file}"
+        result = await erase_and_certify(
+            books, settings, KINDS, person, file, request_reference, confirm
         )
-    _print_erasure_result(file, key_count, deleted_records, namesakes, as_json)
+    except ErasureForbidden as error:
+        messages = (f"this person may not be erased: {obstacle}" for obstacle in error.obstacles)
+        raise CommandError("MAY_NOT_ERASE", *messages) from None
+    except erasure.ScrubFailed as error:
+        raise CommandError(
+            "ERASURE_INCOMPLETE", str(error), f"the erasure certificate was written to {file}"
+        ) from None
+    _print_erasure_result(file, result.key_count, result.deleted_records, result.namesakes, as_json)
 
 
 def _print_erasure_result(
@@ -346,41 +317,6 @@ def _print_erasure_result(
         "not covered by this erasure:",
         *(f"  {item}" for item in NOT_ERASABLE),
     )
-
-
-async def _log_access(books: Books, action: str, person: PersonId) -> None:
-    """Record in the operator's access log that a command is about to use a person's data."""
-    access = Access(OPERATOR, unix_ms(), OPERATOR_AUTHOR, action, f"person {person.hex()}")
-    await books.database.write_durably(append_access_log_entry, access)
-
-
-def _check_request_reference(request: str, identifiers: Sequence[str]) -> None:
-    """Raise `OperationalError` if the reference of an erasure request contains the person's name or
-    IBAN. The reference goes into the erasure certificate, which is kept permanently.
-    """
-    normalized_request = fold_text(request)
-    names = [text.removeprefix(NAME).split() for text in identifiers if text.startswith(NAME)]
-    ibans = [text.removeprefix("iban:").lower() for text in identifiers if text.startswith("iban:")]
-    name_words = {word for name in names for word in name if len(word) > 2 and word.isalpha()}
-    request_words = set(re.findall(r"[^\W\d_]+", normalized_request))
-    contains_name = bool(name_words & request_words)
-    contains_iban = any(iban in normalized_request.replace(" ", "") for iban in ibans)
-    if contains_name or contains_iban:
-        raise OperationalError(
-            "--request contains the person's name or IBAN, and the certificate is kept "
-            "permanently; use only your reference number"
-        )
-
-
-def _find_namesakes(books: Books, identifiers: Sequence[str]) -> list[str]:
-    """Return each of a person's names that also belongs to a namesake who is recorded by name only,
-    without an account.
-    """
-    return [
-        identifier
-        for identifier in identifiers
-        if identifier.startswith(NAME) and books.keys.search_persons(identifier)
-    ]
 
 
 async def _find_person(books: Books, text: str) -> PersonId:

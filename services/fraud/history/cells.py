@@ -6,31 +6,29 @@ silently train a model on wrong data.
 
 import re
 import unicodedata
-from collections.abc import Mapping
 from functools import lru_cache
 from hashlib import sha256
-from typing import Final, TypeVar
+from typing import Final
 from zlib import crc32
 
 from tallystick.network.iso20022.identifier_codes import normalize_bic
 from tallystick.services.fraud.history.columns import normalize_word
 from tallystick.services.fraud.payment_record import UNSPECIFIED, CustomerKind, PaymentResult
-
-T = TypeVar("T")
+from tallystick.wallet.tabular.cell_spellings import (
+    index_spellings,
+    is_null,
+    look_up_spelling,
+    parse_status,
+)
 
 OTHER_BANK: Final = -2
 """The bank of a statement's counterparty, if no column names it."""
 
 _LEDGER_ID: Final = re.compile(r"(?:0X)?([0-9A-F]{40})")
 _SHORTENED: Final = re.compile(r"\d([.,]\d+)?E\+\d+")
-_NULLS: Final = frozenset(("", "-", "null", "none", "nan", "n/a", "na", "#n/a", "\\n"))
 
 
-def _index_spellings(spellings_by_value: Mapping[T, str]) -> dict[str, T]:
-    return {word: value for value, words in spellings_by_value.items() for word in words.split()}
-
-
-_LABELS: Final = _index_spellings(
+_LABELS: Final = index_spellings(
     {
         True: "1 true t yes y x fraud fraudulent confirmed confirmedfraud scam sar laundering "
         "positive truepositive ja j wahr betrug oui vrai fraude si",
@@ -39,7 +37,7 @@ _LABELS: Final = _index_spellings(
         None: "unknown suspected suspicious pending open unlabelled unlabeled underreview",
     }
 )
-_KINDS: Final = _index_spellings(
+_KINDS: Final = index_spellings(
     {
         CustomerKind.PERSON: "person personal individual private retail consumer natural "
         "naturalperson privat privatkunde particulier",
@@ -49,26 +47,12 @@ _KINDS: Final = _index_spellings(
         CustomerKind.UNKNOWN: "unknown other",
     }
 )
-_RESULTS: Final = _index_spellings(
-    {
-        PaymentResult.SETTLED: "settled booked book completed complete executed posted processed "
-        "paid success successful ok accepted approved acsc accc final gebucht",
-        PaymentResult.PENDING: "pending held waiting queued pdng vorgemerkt",
-        PaymentResult.REJECTED: "rejected refused declined denied failed blocked cancelled canceled "
-        "returned reversed expired revoked canc rjct abgelehnt",
-    }
-)
-_IS_CREDIT: Final = _index_spellings(
+_IS_CREDIT: Final = index_spellings(
     {
         True: "c cr crdt credit in incoming inbound h haben",
         False: "d dr dbit debit out outgoing outbound s soll",
     }
 )
-
-
-def is_null(text: str) -> bool:
-    """Return whether a cell is empty or holds a database's placeholder for a missing value."""
-    return text.casefold() in _NULLS
 
 
 @lru_cache(maxsize=65_536)
@@ -99,7 +83,7 @@ def parse_label(text: str) -> bool | None:
     if text in ("-1", "?"):
         return None
     advice = "use 1 or 0, or specify --column pattern=HEADER if the column names types of fraud"
-    return _look_up_spelling(_LABELS, re.sub(r"[.,]0+$", "", text), "label", advice)
+    return look_up_spelling(_LABELS, re.sub(r"[.,]0+$", "", text), "label", advice)
 
 
 @lru_cache(maxsize=256)
@@ -116,7 +100,7 @@ def parse_fraud_pattern(text: str) -> str:
 def parse_customer_kind(text: str) -> CustomerKind:
     if is_null(text):
         return CustomerKind.UNKNOWN
-    return _look_up_spelling(
+    return look_up_spelling(
         _KINDS, text, "kind of customer", "use person or business, or leave it empty"
     )
 
@@ -124,14 +108,12 @@ def parse_customer_kind(text: str) -> CustomerKind:
 @lru_cache(maxsize=256)
 def parse_result(text: str) -> PaymentResult:
     """Return the outcome that a status names. A payment without a status has settled."""
-    if is_null(text):
-        return PaymentResult.SETTLED
-    return _look_up_spelling(_RESULTS, text, "status", "use settled, pending or rejected")
+    return PaymentResult[parse_status(text).upper()]
 
 
 def is_credit(text: str) -> bool:
     """Return whether a statement's direction cell means an incoming payment."""
-    return _look_up_spelling(_IS_CREDIT, text, "direction", "use debit or credit")
+    return look_up_spelling(_IS_CREDIT, text, "direction", "use debit or credit")
 
 
 @lru_cache(maxsize=4_096)
@@ -148,13 +130,6 @@ def parse_tier(text: str) -> int:
     """Return an account's tier, or `UNSPECIFIED` if the cell is empty."""
     if is_null(text):
         return UNSPECIFIED
-    return _look_up_spelling(
+    return look_up_spelling(
         {str(tier): tier for tier in range(4)}, text, "tier", "use 0, 1, 2 or 3"
     )
-
-
-def _look_up_spelling(spellings: Mapping[str, T], text: str, field_name: str, advice: str) -> T:
-    try:
-        return spellings[normalize_word(text)]
-    except KeyError:
-        raise ValueError(f"unknown {field_name} {text[:60]!r}: {advice}") from None

@@ -5,7 +5,6 @@ each checkpoint uses the keys of its epoch.
 import pytest
 from msgspec.structs import replace
 
-from tallystick.cli.checkpoint.commands import _verify_checkpoint_signatures
 from tallystick.network.proofs.checkpoints import (
     Checkpoint,
     CheckpointDocument,
@@ -19,6 +18,7 @@ from tallystick.network.proofs.trust import get_shared_trust
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire import bls
 from tallystick.network.wire.errors import Refused
+from tallystick.wallet.verification.checkpoint_audit import verify_checkpoint_signatures
 from tests.unit.node.core.epoch_network import NEW_NODE, SPARE, EpochNetwork, settle_transaction
 from tests.unit.node.core.replica_network import STEADY
 from tests.unit.node.core.sync.checkpointing import KEYS
@@ -120,7 +120,7 @@ def test_retired_keys_cannot_sign_a_checkpoint_beyond_their_epoch() -> None:
         note = to_signed_note(StoredCheckpoint(checkpoint, lines), genesis, retired)
         return (
             verify_checkpoint(replace(earlier, checkpoint=checkpoint), genesis).ok,
-            _verify_checkpoint_signatures(note, genesis, [], ())[-1].ok,
+            verify_checkpoint_signatures(note, genesis, [], ())[-1].ok,
         )
 
     closing_height = later.epochs[0].header.height
@@ -129,4 +129,4 @@ def test_retired_keys_cannot_sign_a_checkpoint_beyond_their_epoch() -> None:
     assert verify_checkpoint(earlier, genesis).ok
     assert verify_checkpoint(later, genesis).ok
     _, later_note = cluster.get_replica(0).reader.checkpoint(later.checkpoint.statement.height)
-    assert _verify_checkpoint_signatures(later_note, genesis, [], ())[-1].ok
+    assert verify_checkpoint_signatures(later_note, genesis, [], ())[-1].ok

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.cli.audit.query import connect_to_export
+from tallystick.node.maintenance.export.sql_views import connect_to_export
 
 GUIDE = Path(__file__).parents[5] / "docs/guides/audit-export.md"
 EXAMPLES = re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)

@@ -10,8 +10,8 @@ from pathlib import Path
 import duckdb
 import pytest
 
-from tallystick.cli.audit.query import connect_to_export
 from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.node.maintenance.export.sql_views import connect_to_export
 from tallystick.node.maintenance.export.tables import TABLES
 from tallystick.node.maintenance.export.verifier import ExportVerifier
 from tallystick.services.fraud.history.reader import HistoryOptions, read_history

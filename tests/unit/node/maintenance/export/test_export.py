@@ -7,7 +7,6 @@ import pyarrow.parquet as pq
 import pytest
 from msgspec.structs import replace
 
-from tallystick.cli.audit.query import connect_to_export
 from tallystick.common.errors import OperationalError
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.wire.ids import ParticipantId
@@ -15,6 +14,7 @@ from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.maintenance.export import parquet_files
 from tallystick.node.maintenance.export.exporter import Exporter
 from tallystick.node.maintenance.export.mismatch import Mismatch
+from tallystick.node.maintenance.export.sql_views import connect_to_export
 from tallystick.node.maintenance.export.tables import utc_date
 from tallystick.node.maintenance.export.verifier import ExportVerifier
 from tallystick.node.maintenance.replay.problems import ReplayError

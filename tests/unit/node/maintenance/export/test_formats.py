@@ -13,10 +13,10 @@ import pyarrow.parquet as pq
 import pytest
 from msgspec.structs import replace
 
-from tallystick.cli.audit.query import connect_to_export
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.maintenance.export.manifest import read_manifest
 from tallystick.node.maintenance.export.mismatch import Mismatch
+from tallystick.node.maintenance.export.sql_views import connect_to_export
 from tallystick.node.maintenance.export.tables import FORMAT, FORMAT_1, TABLES, views_sql
 from tallystick.node.maintenance.export.verifier import ExportVerifier
 from tests.unit.node.maintenance.export.histories import (
