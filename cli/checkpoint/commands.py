@@ -125,7 +125,7 @@ def audit(
 
     Exit codes: 0 if valid, 1 if invalid or unreadable.
     """
-    from tallystick.cli.checkpoint.tile_source import make_tile_fetcher
+    from tallystick.wallet.transport.tile_source import make_tile_fetcher
 
     trusted_genesis = load_genesis_file(genesis)
     fetch = make_tile_fetcher(tiles)

@@ -9,19 +9,19 @@ import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.fraud.history_options import parse_column_options
-from tallystick.cli.liquidity import report
-from tallystick.cli.liquidity.chart import render_chart
-from tallystick.cli.liquidity.payment_day import (
+from tallystick.cli.operator_support.options import Json
+from tallystick.cli.operator_support.output import fail, print_result
+from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.network.wire.errors import Refused
+from tallystick.services.liquidity import report
+from tallystick.services.liquidity.chart import render_chart
+from tallystick.services.liquidity.payment_day import (
     DayOptions,
     PaymentDay,
     read_payment_day,
     resolve_focus_bank,
 )
-from tallystick.cli.liquidity.simulation import simulate
-from tallystick.cli.operator_support.options import Json
-from tallystick.cli.operator_support.output import fail, print_result
-from tallystick.common.atomic_files import check_writable, write_output
-from tallystick.network.wire.errors import Refused
+from tallystick.services.liquidity.simulation import simulate
 from tallystick.wallet.core.payment_table import FILE_BYTES_MAX
 from tallystick.wallet.tabular.clock_times import parse_time_of_day
 from tallystick.wallet.tabular.typed_times import parse_date

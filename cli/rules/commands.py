@@ -14,12 +14,15 @@ from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.extras import BOOKS
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result
-from tallystick.cli.rules.history_sources import LedgerHistory
-from tallystick.cli.rules.procedure import read_limits_and_rules, replay_changes
 from tallystick.common.atomic_files import check_writable
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.services.compliance.limits.offline_replay.history_sources import LedgerHistory
+from tallystick.services.compliance.limits.offline_replay.procedure import (
+    read_limits_and_rules,
+    replay_changes,
+)
 from tallystick.services.runtime.books_config import load_config
 from tallystick.wallet.errors import NotSent
 from tallystick.wallet.transport.network_file import NetworkFile
@@ -86,7 +89,7 @@ def _run_on_books(config: Path, callback: Callable[[Any, Any], T], *, any_format
 
     if not BOOKS.is_installed():
         raise OperationalError(BOOKS.install_hint())
-    from tallystick.cli.rules.books_history import BooksHistory
+    from tallystick.services.compliance.limits.offline_replay.books_history import BooksHistory
     from tallystick.services.database.read_snapshot import Books
     from tallystick.services.personal_data.vault import open_vault
     from tallystick.services.runtime.books_database import open_books

@@ -11,11 +11,16 @@ from random import Random
 from typing import Final
 
 from benches.runner import BenchParser, write_json
-from tallystick.cli.liquidity import report
-from tallystick.cli.liquidity.payment_day import BANKS_MAX, PAYMENTS_MAX, DayPayment, PaymentDay
-from tallystick.cli.liquidity.simulation import simulate
 from tallystick.network.wire.money import format_amount
 from tallystick.network.wire.transactions import Priority
+from tallystick.services.liquidity import report
+from tallystick.services.liquidity.payment_day import (
+    BANKS_MAX,
+    PAYMENTS_MAX,
+    DayPayment,
+    PaymentDay,
+)
+from tallystick.services.liquidity.simulation import simulate
 
 HOUR_MS: Final = 3_600_000
 OPEN_HOUR, CUTOFF_HOUR = 7, 17

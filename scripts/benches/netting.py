@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from scipy.optimize import Bounds, LinearConstraint, milp
 
 from benches.runner import BenchParser
-from tallystick.cli.liquidity.ledger import START_MS, SimulatedLedger
-from tallystick.cli.liquidity.payment_day import DayPayment
+from tallystick.services.liquidity.ledger import START_MS, SimulatedLedger
+from tallystick.services.liquidity.payment_day import DayPayment
 
 BLOCK_MS: Final = 1_000
 SIZES: Final = ((5, 40), (10, 100), (10, 300), (20, 1_000))

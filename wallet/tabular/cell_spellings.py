@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final, Literal, TypeVar
 
-from tallystick.services.fraud.history.columns import normalize_word
+from tallystick.wallet.tabular.column_headers import normalize_word
 
 T = TypeVar("T")
 Status = Literal["settled", "pending", "rejected"]

@@ -8,7 +8,7 @@ from typing import Final
 
 from tallystick.network.proofs.outcome_checks import UNAUTHORISED
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.fraud.history.columns import PAYMENT_HEADERS, Headers
+from tallystick.wallet.tabular.column_headers import PAYMENT_HEADERS, Headers
 
 EXPORT_HEADERS: Final[Headers] = {
     **PAYMENT_HEADERS,

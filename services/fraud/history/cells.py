@@ -12,7 +12,6 @@ from typing import Final
 from zlib import crc32
 
 from tallystick.network.iso20022.identifier_codes import normalize_bic
-from tallystick.services.fraud.history.columns import normalize_word
 from tallystick.services.fraud.payment_record import UNSPECIFIED, CustomerKind, PaymentResult
 from tallystick.wallet.tabular.cell_spellings import (
     index_spellings,
@@ -20,6 +19,7 @@ from tallystick.wallet.tabular.cell_spellings import (
     look_up_spelling,
     parse_status,
 )
+from tallystick.wallet.tabular.column_headers import normalize_word
 
 OTHER_BANK: Final = -2
 """The bank of a statement's counterparty, if no column names it."""

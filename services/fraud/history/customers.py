@@ -5,9 +5,9 @@ from pathlib import Path
 
 from tallystick.common.errors import OperationalError
 from tallystick.services.fraud.history.cells import parse_account, parse_customer_kind
-from tallystick.services.fraud.history.columns import CUSTOMER_HEADERS
 from tallystick.services.fraud.history.tables import open_table
 from tallystick.services.fraud.payment_record import CustomerKind
+from tallystick.wallet.tabular.column_headers import CUSTOMER_HEADERS
 
 
 def read_customer_kinds(path: Path) -> dict[bytes, CustomerKind]:

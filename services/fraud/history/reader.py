@@ -25,11 +25,6 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import parse_amount
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.history import audit_export, cells
-from tallystick.services.fraud.history.columns import (
-    PAYMENT_HEADERS,
-    format_unused_headers,
-    normalize_word,
-)
 from tallystick.services.fraud.history.tables import ExportedTable, MissingColumns, open_table
 from tallystick.services.fraud.history.times import TimeParser
 from tallystick.services.fraud.payment_record import (
@@ -44,6 +39,11 @@ from tallystick.wallet.tabular.amount_parser import (
     DecimalSeparator,
     infer_decimal_separator,
     normalize_amount,
+)
+from tallystick.wallet.tabular.column_headers import (
+    PAYMENT_HEADERS,
+    format_unused_headers,
+    normalize_word,
 )
 from tallystick.wallet.tabular.typed_times import DateOrder, infer_date_order
 

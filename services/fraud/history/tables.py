@@ -15,8 +15,8 @@ from typing import Any, Final
 
 from tallystick.common.errors import OperationalError
 from tallystick.common.install_hint import pip_install_command
-from tallystick.services.fraud.history.columns import Headers, find_columns
 from tallystick.wallet.tabular.code_pages import WESTERN
+from tallystick.wallet.tabular.column_headers import Headers, find_columns
 from tallystick.wallet.tabular.csv_reader import (
     CELL_LINES_MAX,
     LINE_LENGTH_MAX,

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
-from tallystick.cli.rules.history_sources import ReplayHistory
 from tallystick.network.proofs.governance_records import Limit, limits_in_force
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import NewLimit
+from tallystick.services.compliance.limits.offline_replay.history_sources import ReplayHistory
 from tallystick.services.database.blocks.certified_block import Block
 from tests.books.ledgers import FakeLedger
 

@@ -2,11 +2,11 @@
 
 import pytest
 
-from tallystick.cli.rules.books_history import BooksHistory
-from tallystick.cli.rules.limit_simulation import replay_limits
-from tallystick.cli.rules.row_replay import replay_limit_rows
 from tallystick.common.errors import OperationalError
 from tallystick.contracts.aml.what_if import Verdict
+from tallystick.services.compliance.limits.offline_replay.books_history import BooksHistory
+from tallystick.services.compliance.limits.offline_replay.limit_simulation import replay_limits
+from tallystick.services.compliance.limits.offline_replay.row_replay import replay_limit_rows
 from tallystick.wallet.core.change_file import read_entries
 from tests.books.ledgers import ALDER, BIRCH, ROLLING_MINOR, load_books
 from tests.books.settlement import shared_settlement_scenario

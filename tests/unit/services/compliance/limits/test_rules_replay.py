@@ -10,15 +10,21 @@ from msgspec.structs import replace
 from sqlalchemy import Connection, select
 from sqlalchemy import text as text_
 
-from tallystick.cli.rules.books_history import BooksHistory
-from tallystick.cli.rules.chart import draw_chart
-from tallystick.cli.rules.history_sources import LedgerHistory
-from tallystick.cli.rules.limit_simulation import LimitsReplayResult, replay_limits
-from tallystick.cli.rules.report import format_replay_result, replay_result_to_json
 from tallystick.contracts.aml.what_if import Verdict
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NewLimit
+from tallystick.services.compliance.limits.offline_replay.books_history import BooksHistory
+from tallystick.services.compliance.limits.offline_replay.chart import draw_chart
+from tallystick.services.compliance.limits.offline_replay.history_sources import LedgerHistory
+from tallystick.services.compliance.limits.offline_replay.limit_simulation import (
+    LimitsReplayResult,
+    replay_limits,
+)
+from tallystick.services.compliance.limits.offline_replay.report import (
+    format_replay_result,
+    replay_result_to_json,
+)
 from tallystick.services.database.store import payment_references
 from tallystick.services.database.tables.permanent import GENERATIONS
 from tallystick.services.personal_data.vault import Vault

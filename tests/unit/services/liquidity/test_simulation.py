@@ -8,11 +8,11 @@ from xml.etree import ElementTree as ET
 import pytest
 from typer.testing import CliRunner
 
-from tallystick.cli.liquidity import payment_day
 from tallystick.cli.liquidity.commands import liquidity_app
-from tallystick.cli.liquidity.payment_day import DayPayment, PaymentDay, read_payment_day
-from tallystick.cli.liquidity.simulation import compute_liquidity_bounds, simulate
 from tallystick.network.wire.errors import Refused
+from tallystick.services.liquidity import payment_day
+from tallystick.services.liquidity.payment_day import DayPayment, PaymentDay, read_payment_day
+from tallystick.services.liquidity.simulation import compute_liquidity_bounds, simulate
 
 HEADER = "time,payer,payee,amount\n"
 RING = HEADER + "09:00,A,B,1000.00\n09:10,B,C,1000.00\n09:30,C,A,1000.00\n"

@@ -10,10 +10,10 @@ import pytest
 import xlsxwriter
 from typer.testing import CliRunner
 
-from tallystick.cli.liquidity import chart
 from tallystick.cli.liquidity.commands import liquidity_app
-from tallystick.cli.liquidity.payment_day import DayOptions, PaymentDay, read_payment_day
 from tallystick.network.wire.errors import Refused
+from tallystick.services.liquidity import chart
+from tallystick.services.liquidity.payment_day import DayOptions, PaymentDay, read_payment_day
 
 DATED = "value date,time,payer,payee,amount\n"
 EVENING = ["2027-03-24,21:30,B,A,1\n", "2027-03-24,09:00,A,B,2\n", "2027-03-24,16:00,A,B,3\n"]

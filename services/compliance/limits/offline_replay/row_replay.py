@@ -7,8 +7,6 @@ without a wallet or a running network.
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
-from tallystick.cli.rules.history_sources import ReplayHistory
-from tallystick.cli.rules.limit_simulation import LimitsReplayResult
 from tallystick.common.errors import OperationalError
 from tallystick.contracts.aml.what_if import Verdict
 from tallystick.network.proofs.aml_findings import DECISIONS
@@ -23,6 +21,8 @@ from tallystick.services.compliance.limits.limit_replay import (
     iter_current_limit_sets,
     replay_change,
 )
+from tallystick.services.compliance.limits.offline_replay.history_sources import ReplayHistory
+from tallystick.services.compliance.limits.offline_replay.limit_simulation import LimitsReplayResult
 from tallystick.services.database.queries.name_lookup import lookup_account_bank
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.visibility import Viewer

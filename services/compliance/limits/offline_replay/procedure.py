@@ -3,12 +3,18 @@
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from tallystick.cli.rules.chart import draw_chart
-from tallystick.cli.rules.history_sources import ReplayHistory
-from tallystick.cli.rules.limit_simulation import LimitsReplayResult, replay_limits
-from tallystick.cli.rules.report import format_replay_result, replay_result_to_json
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.admissions import list_known_banks
+from tallystick.services.compliance.limits.offline_replay.chart import draw_chart
+from tallystick.services.compliance.limits.offline_replay.history_sources import ReplayHistory
+from tallystick.services.compliance.limits.offline_replay.limit_simulation import (
+    LimitsReplayResult,
+    replay_limits,
+)
+from tallystick.services.compliance.limits.offline_replay.report import (
+    format_replay_result,
+    replay_result_to_json,
+)
 from tallystick.wallet.core.change_description import GovernanceState
 from tallystick.wallet.core.change_file import FILE_BYTES_MAX, Entry, read_entries
 from tallystick.wallet.core.change_plan import ChangePlanner
@@ -55,7 +61,9 @@ def replay_changes(
     if limits:
         document, lines, replay_result = _replay_limits(limits, history, first_height)
     if rules and snapshot is not None:
-        from tallystick.cli.rules.row_replay import replay_limit_rows
+        from tallystick.services.compliance.limits.offline_replay.row_replay import (
+            replay_limit_rows,
+        )
 
         document["rules"], rule_lines, timeline = replay_limit_rows(
             snapshot, history, rules, bank, first_height

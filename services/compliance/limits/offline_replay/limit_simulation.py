@@ -7,7 +7,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from tallystick.cli.rules.history_sources import ReplayHistory
 from tallystick.contracts.aml.active_limits import group_limits
 from tallystick.contracts.aml.rolling_window import BUCKET_MS, BUCKETS
 from tallystick.contracts.aml.rules.fraud_score import R28
@@ -17,6 +16,7 @@ from tallystick.network.proofs.receipts import INTERIM_STATUSES
 from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NewLimit
+from tallystick.services.compliance.limits.offline_replay.history_sources import ReplayHistory
 from tallystick.services.database.blocks.certified_block import Block
 from tallystick.services.database.blocks.decoded_transactions import (
     INSTRUCTION,

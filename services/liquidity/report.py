@@ -4,9 +4,9 @@ from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from typing import Any
 
-from tallystick.cli.liquidity.payment_day import PaymentDay
-from tallystick.cli.liquidity.simulation import LevelResult, RunMetrics
 from tallystick.network.wire.money import format_amount
+from tallystick.services.liquidity.payment_day import PaymentDay
+from tallystick.services.liquidity.simulation import LevelResult, RunMetrics
 
 
 def format_summary(day: PaymentDay, bank: int | None) -> str:

@@ -7,9 +7,12 @@ from functools import cached_property
 
 from sqlalchemy import select
 
-from tallystick.cli.rules.history_sources import PaymentKey, ReplayHistory
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.governance_records import Limit
+from tallystick.services.compliance.limits.offline_replay.history_sources import (
+    PaymentKey,
+    ReplayHistory,
+)
 from tallystick.services.database.blocks.block_ranges import (
     NO_FULL_BLOCKS_MESSAGE,
     load_blocks_from,

@@ -7,10 +7,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from tallystick.cli.rules.limit_simulation import LimitsReplayResult
 from tallystick.common.errors import OperationalError
 from tallystick.common.install_hint import pip_install_command
 from tallystick.contracts.aml.what_if import Verdict
+from tallystick.services.compliance.limits.offline_replay.limit_simulation import LimitsReplayResult
 
 if TYPE_CHECKING:
     from PIL.ImageDraw import ImageDraw

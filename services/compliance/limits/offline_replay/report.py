@@ -6,12 +6,15 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from tallystick.cli.rules.history_sources import PaymentKey
-from tallystick.cli.rules.limit_simulation import Difference, LimitsReplayResult
 from tallystick.contracts.aml.what_if import Verdict
 from tallystick.network.proofs.payment_details import uetr_from_id
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import NewLimit
+from tallystick.services.compliance.limits.offline_replay.history_sources import PaymentKey
+from tallystick.services.compliance.limits.offline_replay.limit_simulation import (
+    Difference,
+    LimitsReplayResult,
+)
 from tallystick.wallet.core.change_description import (
     RULE_SCOPES,
     NameFormatter,

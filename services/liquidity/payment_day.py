@@ -13,18 +13,13 @@ from functools import lru_cache
 from itertools import islice
 from typing import Final, NamedTuple
 
-from tallystick.cli.liquidity.payment_times import build_timeline, parse_row_time
 from tallystick.common.errors import OperationalError
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.iso20022.identifier_codes import normalize_bic
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.money import asset_decimals, parse_amount
 from tallystick.network.wire.transactions import Priority
-from tallystick.services.fraud.history.columns import (
-    find_columns,
-    format_unused_headers,
-    normalize_word,
-)
+from tallystick.services.liquidity.payment_times import build_timeline, parse_row_time
 from tallystick.wallet.core.payment_table import read_tables
 from tallystick.wallet.tabular.amount_parser import (
     DecimalSeparator,
@@ -33,6 +28,11 @@ from tallystick.wallet.tabular.amount_parser import (
 )
 from tallystick.wallet.tabular.cell_amounts import read_cell_amount
 from tallystick.wallet.tabular.cell_spellings import parse_status
+from tallystick.wallet.tabular.column_headers import (
+    find_columns,
+    format_unused_headers,
+    normalize_word,
+)
 from tallystick.wallet.tabular.rows import Row, Table, strip_cell
 from tallystick.wallet.tabular.typed_times import DATE, DateOrder, infer_date_order
 

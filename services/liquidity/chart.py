@@ -5,9 +5,9 @@ from collections.abc import Iterator, Sequence
 from html import escape
 from typing import Final, NamedTuple
 
-from tallystick.cli.liquidity.payment_day import PaymentDay
-from tallystick.cli.liquidity.report import format_settled_share
-from tallystick.cli.liquidity.simulation import LevelResult, RunMetrics
+from tallystick.services.liquidity.payment_day import PaymentDay
+from tallystick.services.liquidity.report import format_settled_share
+from tallystick.services.liquidity.simulation import LevelResult, RunMetrics
 
 WIDTH, HEIGHT = 900, 540
 LEFT = 80

@@ -8,7 +8,6 @@ from collections.abc import Set as AbstractSet
 from hashlib import sha256
 from typing import Final, NamedTuple
 
-from tallystick.cli.liquidity.payment_day import DayPayment
 from tallystick.common.errors import invariant
 from tallystick.common.time_units import DAY_MS
 from tallystick.contracts import Account, BlockInput, BlockResult, execute_block
@@ -47,6 +46,7 @@ from tallystick.network.wire.transactions import (
     Witness,
 )
 from tallystick.network.wire.transactions.instructions import InstructionOption
+from tallystick.services.liquidity.payment_day import DayPayment
 
 START_MS: Final = 20_000 * DAY_MS
 BLOCK_PAYMENTS_MAX: Final = 1_000

@@ -15,18 +15,18 @@ from itertools import groupby
 from multiprocessing import Pool
 from typing import Final
 
-from tallystick.cli.liquidity.ledger import (
-    BLOCK_PAYMENTS_MAX,
-    SimulatedLedger,
-    collect_reason_codes,
-    payment_number,
-)
-from tallystick.cli.liquidity.payment_day import PaymentDay
 from tallystick.common.errors import invariant
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire import bounds
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Priority
+from tallystick.services.liquidity.ledger import (
+    BLOCK_PAYMENTS_MAX,
+    SimulatedLedger,
+    collect_reason_codes,
+    payment_number,
+)
+from tallystick.services.liquidity.payment_day import PaymentDay
 
 LEVELS_PERCENT: Final = (0, 10, 25, 50, 100)
 STEP_S: Final = 60
