@@ -101,7 +101,7 @@ def test_standard_project_documents_exist() -> None:
         "docs/reference/wire-formats.md",
     )
     assert [name for name in names if not (ROOT / name).is_file()] == []
-    for package in ("consensus", "contracts", "network", "node", "wallet"):
+    for package in ("cli", "consensus", "contracts", "deploy", "network", "node", "wallet"):
         assert list((ROOT / package).rglob("DESIGN.md")), f"{package} has no DESIGN.md"
     assert (ROOT / "consensus" / "pbft" / "DIVERGENCE.md").is_file()
 
