@@ -1,5 +1,4 @@
-"""Implements `tallystick node check`, which finds problems that would prevent the next start
-without disturbing a running node.
+"""Finds problems that would prevent the next start, without disturbing a running node.
 
 A stopped node is assembled as at startup, but on a copy of its ledger, so that nothing is modified.
 This module chooses the checks and their order. The checks themselves are in `node.preflight` and

@@ -1,6 +1,4 @@
-"""Opens the ledger given on a command line as a node configuration, a data directory or a
-backup.
-"""
+"""Opens the ledger that an operator names: a node configuration, a data directory or a backup."""
 
 import shutil
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,6 @@
-"""Implements `tallystick ledger export`, which writes a running node's history as static files for
-a web server or CDN (C2SP tlog-tiles).
+"""Writes a running node's history as static files for a web server or CDN (C2SP tlog-tiles).
 
-The command is meant to run periodically. It fetches only new data, never rewrites a full tile, and
+The export is meant to run periodically. It fetches only new data, never rewrites a full tile, and
 replaces the checkpoint last, so that readers never see a checkpoint with missing tiles. Nothing is
 written until the checkpoint verifies against the genesis document and the block hashes match its
 root. The file format is defined in `network.proofs.log_tiles`.

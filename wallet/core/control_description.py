@@ -1,4 +1,4 @@
-"""Text and JSON output for the transactions and findings of controls."""
+"""Describes the transactions and findings of controls, as text and as JSON."""
 
 from typing import Any
 

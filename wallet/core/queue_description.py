@@ -1,4 +1,4 @@
-"""Text and JSON output for queue management, calendars and extensions."""
+"""Describes queue management, calendars and extensions, as text and as JSON."""
 
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, tzinfo
