@@ -26,6 +26,7 @@ from tallystick.node.core.mempool.attached_payments import (
     encode_attached_messages,
 )
 from tallystick.node.core.mempool.availability_acks import build_accepted_response
+from tallystick.node.core.mempool.copy_limit import find_surplus_copies
 from tallystick.node.core.mempool.durable_batches import Batches
 from tallystick.node.core.mempool.pending_upgrades import explain_readiness_error
 from tallystick.node.core.mempool.pool import (
@@ -171,13 +172,10 @@ class ClientIntake:
         attached: dict[BodyId, BodyId] = {}
         may_attach = bool(origin.attestations) and allows_attached_payments(batches.ledger)
         count_by_bank: dict[int, int] = {}
-        senders: set[bytes] = {
-            body.transaction.account for body in check_results if isinstance(body, CheckedBody)
-        }
-        batches.ledger.state.accounts.prefetch(senders)
-        for (token, index), check_result in zip(origin.positions, check_results, strict=True):
-            body_id = check_result.body_id
-            result = self._evaluate_transaction(check_result, origin.participant, now_ms)
+        results = self._evaluate_transactions(origin, check_results, now_ms)
+        for (token, index), evaluation in zip(origin.positions, results, strict=True):
+            result = evaluation
+            body_id = result.body_id if isinstance(result, Answer) else result.body.body_id
             if (
                 isinstance(result, PendingTransaction)
                 and origin.participant is None  # otherwise capacity was already reserved
@@ -213,6 +211,31 @@ class ClientIntake:
         )
         batches.forwarding.add(raw_bodies, now_ms, needs_ack)
         batches.forwarding.unbatched_ids += pool.deferred.keys() & raw_bodies.keys()
+
+    def _evaluate_transactions(
+        self, origin: FromClient, verdicts: tuple[BodyVerdict, ...], now_ms: int
+    ) -> list[Answer | PendingTransaction]:
+        """Evaluate each transaction, and refuse the surplus copies among the admissible ones."""
+        ledger = self.batches.ledger
+        senders: set[bytes] = {
+            body.transaction.account for body in verdicts if isinstance(body, CheckedBody)
+        }
+        ledger.state.accounts.prefetch(senders)
+        results = [
+            self._evaluate_transaction(body, origin.participant, now_ms) for body in verdicts
+        ]
+        bodies = [result.body for result in results if isinstance(result, PendingTransaction)]
+        attached_ids = set()
+        if origin.attestations:
+            arrivals = zip(origin.positions, verdicts, strict=True)
+            attached_ids = {
+                body.body_id for position, body in arrivals if position in origin.attestations
+            }
+        if surplus_ids := find_surplus_copies(ledger, self.batches.pool, bodies, attached_ids):
+            for index, body in enumerate(verdicts):
+                if body.body_id in surplus_ids and not self.is_awaited(body.body_id):
+                    results[index] = Answer("refused", body.body_id, RejectReason.QUOTA_SPENT)
+        return results
 
     def _evaluate_transaction(
         self, body: BodyVerdict, participant: ParticipantId | None, now_ms: int

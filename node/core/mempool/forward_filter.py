@@ -16,6 +16,7 @@ from tallystick.network.wire.ids import BodyId, NodeId
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
+from tallystick.node.core.mempool.copy_limit import find_surplus_copies
 from tallystick.node.core.mempool.peer_quota import Allowances
 from tallystick.node.core.mempool.pool import UNKNOWN_BANK, Mempool
 
@@ -73,7 +74,11 @@ class ForwardFilter:
         }
         reserved_by_bank = Counter(reserve.values())
         selected: dict[BodyId, bytes] = {}
-        for body in self._checker.decode_unverified(bodies):
+        decoded_bodies = self._checker.decode_unverified(bodies)
+        surplus_ids = find_surplus_copies(self._ledger, self._pool, decoded_bodies, ())
+        for body in decoded_bodies:
+            if body.body_id in surplus_ids:
+                continue
             if (bank := self._screen_transaction(sender, body, until_ms, now_ms)) is None:
                 continue
             if len(selected) >= capacity:

@@ -32,6 +32,7 @@ from tallystick.node.core.mempool.attached_payments import (
     encode_attached_messages,
 )
 from tallystick.node.core.mempool.batch_forwarder import FLUSH_BODIES
+from tallystick.node.core.mempool.copy_limit import find_surplus_copies
 from tallystick.node.core.mempool.durable_batches import Batches, encode_bodies
 from tallystick.node.core.mempool.forward_filter import ForwardFilter
 from tallystick.node.core.mempool.peer_quota import Allowances, PeerRateLimiter
@@ -192,6 +193,8 @@ class PeerIntake:
         transaction_types = {type(body.transaction) for body in timely_bodies}
         if not transaction_types <= self.batches.pool.supported_types:
             admissible_bodies = [body for body in timely_bodies if self._can_admit(body)]
+        if origin.forwarded_ids:
+            admissible_bodies = self._drop_surplus_copies(origin, admissible_bodies)
         new_bodies = self.batches.filter_orderable(admissible_bodies)
         if origin.forwarded_ids and origin.attestations is None:
             self.batches.detach(origin.checked_ids)  # an attached copy may have overtaken them
@@ -225,6 +228,18 @@ class PeerIntake:
             held_ids = known_ids.union([body.body_id for body in admissible_bodies])
             if held_ids.issuperset(origin.forwarded_ids):
                 self._send_acknowledgement(origin.sender, origin.forwarded_ids, step)
+
+    def _drop_surplus_copies(
+        self, origin: FromMember, bodies: list[CheckedBody]
+    ) -> list[CheckedBody]:
+        """Apply the limit on copies to forwarded transactions, unless a proposal needs them."""
+        ledger, pool = self.batches.ledger, self.batches.pool
+        surplus_ids = find_surplus_copies(ledger, pool, bodies, origin.attestations or ())
+        return [
+            body
+            for body in bodies
+            if body.body_id not in surplus_ids or self.is_valid_in_waiting_block(body)
+        ]
 
     def _can_admit(self, body: CheckedBody) -> bool:
         """Return whether a transaction of this type may enter the mempool.

@@ -113,6 +113,7 @@ class Mempool:
     """The account ‖ id of every pending transaction. There may be fewer keys than transactions,
     because one digest can be pending in several encodings, signed twice or with the wrong keys.
     """
+    _ids_by_digest: dict[bytes, tuple[BodyId, ...]] = field(default_factory=dict)
     _recently_removed: set[BodyId] = field(default_factory=set)
     """Body ids of the most recently removed transactions."""
     _previously_removed: set[BodyId] = field(default_factory=set)
@@ -152,6 +153,13 @@ class Mempool:
         followed by the transaction's id).
         """
         return key in self._keys
+
+    def has_any_digest(self, digests: Iterable[bytes]) -> bool:
+        return not self._ids_by_digest.keys().isdisjoint(digests)
+
+    def list_copies(self, digest: bytes) -> list[CheckedBody]:
+        """Return the pending transactions with this digest. They differ in their signatures."""
+        return self.get_bodies(self._ids_by_digest.get(digest, ()))
 
     @property
     def proposable_count(self) -> int:
@@ -223,6 +231,10 @@ class Mempool:
         self._transactions.update(new_by_id)
         self._proposable.update(new_by_id)
         self._keys.update([pending.body.key for pending in new_transactions])
+        ids_by_digest = self._ids_by_digest
+        for body_id, pending in new_by_id.items():
+            digest = pending.body.digest
+            ids_by_digest[digest] = (*ids_by_digest.get(digest, ()), body_id)
         deadlines = [pending.body.transaction.valid_until_ms for pending in new_transactions]
         self._next_expiry_ms = min(self._next_expiry_ms, *deadlines)
         if max(deadlines) > latest_deadline_ms:
@@ -562,6 +574,9 @@ class Mempool:
             count_by_entry_node[pending.entry] -= 1
             if pending.entry == own_id:
                 self._own_count_by_bank[pending.bank] -= 1
+            copy_ids = self._ids_by_digest.pop(pending.body.digest, ())
+            if len(copy_ids) > 1 and (kept_ids := [key for key in copy_ids if key in self]):
+                self._ids_by_digest[pending.body.digest] = tuple(kept_ids)
         return removed
 
     def find_expired(self, time_ms: int) -> list[BodyId]:
