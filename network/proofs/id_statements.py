@@ -63,6 +63,11 @@ class IdUse(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     def has_failed(self) -> bool:
         return self.status in (Status.REJECTED, Status.EXPIRED)
 
+    @property
+    def lacks_terms(self) -> bool:
+        """Whether the block is pruned and it is unknown what the transaction paid to whom."""
+        return self.status != 0 and self.terms == NO_TERMS
+
     def differs_from(self, transaction: Transaction) -> bool:
         """Return whether the id is known to have been used for other payees, assets or amounts."""
         return self.terms not in (NO_TERMS, hash_terms(transaction))
@@ -134,6 +139,11 @@ class IdFinding:
     lacks_relay: bool = False
     """Whether too few validators are listed, and no relayed statements show the id as unused."""
 
+    @property
+    def is_conclusive(self) -> bool:
+        """Whether further statements could add nothing."""
+        return self.is_unused or (self.use is not None and not self.use.lacks_terms)
+
 
 class IdTally:
     """The verified statements for one query, one for each validator."""
@@ -176,9 +186,9 @@ class IdTally:
 
     @property
     def is_decided(self) -> bool:
-        """Whether f+1 validators agree on every id."""
+        """Whether f+1 validators agree on every id, including the terms of each use."""
         findings = map(self.build_finding, self.claimed_ids)
-        return self.is_complete and all(finding.is_unused or finding.use for finding in findings)
+        return self.is_complete and all(finding.is_conclusive for finding in findings)
 
     def build_finding(self, payment_id: bytes) -> IdFinding:
         """Return what the statements so far say about one id of the query."""

@@ -115,10 +115,12 @@ def _build_used_error(finding: IdFinding, *, has_books: bool = True) -> UsedBefo
     if use is None:
         message = f"A validator reports that this id was used in block {finding.claims[0].height}"
     else:
-        verb = "paid" if use.is_settled else "used"
+        verb = "paid" if use.is_settled and not use.lacks_terms else "used"
         if use.has_failed and use.reason in BY_NUMBER:
             verb = f"used by a payment that failed ({BY_NUMBER[use.reason].code})"
         message = f"The validators report that this id was already {verb} in block {use.height}"
+        if use.is_settled and use.lacks_terms:
+            message += ", but too few of them know for which payee and amount"
     error = UsedBefore(f"{message}. No server supplied the receipt, and nothing was sent.")
     error.use, error.has_books = use, has_books
     return error

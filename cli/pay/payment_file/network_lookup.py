@@ -201,8 +201,10 @@ def _record_earlier_id_use(
         if is_binding:
             lookup.errors[line.number] = outcome.describe_conflict(wallet, sent_line)
     elif outcome.use.is_settled and not is_binding:
+        is_uncertain = outcome.transaction is None and outcome.use.lacks_terms
+        verb = "used, for an unknown payee and amount," if is_uncertain else "paid"
         lookup.errors[line.number] = (
-            f"{sent_line.id_text} was already paid from another computer on "
+            f"{sent_line.id_text} was already {verb} from another computer on "
             f"{outcome.date}, in block {outcome.use.height}: remove the line, or pass "
             "--new-payments to pay it again"
         )

@@ -132,6 +132,22 @@ async def test_use_is_found_after_keys_change(validators, has_leaked_keys):
     assert caught.value.use == PAID
 
 
+async def test_one_validator_cannot_blank_the_terms(validators):
+    use = validators.uses[validators.wallet.account, ID] = replace(PAID, terms=b"t" * 16)
+    validators.forge_first_response = lambda query, signer: [
+        validators.sign(query, signer, 2, ((ID, PAID),))
+    ]
+    with pytest.raises(UsedBefore, match="already paid") as caught:
+        await validators.look_up()
+    assert caught.value.use == use
+
+
+async def test_id_with_unknown_terms_is_not_called_paid(validators):
+    validators.uses[validators.wallet.account, ID] = PAID
+    with pytest.raises(UsedBefore, match="already used in block 7, but too few"):
+        await validators.look_up()
+
+
 @pytest.mark.parametrize("lists_one", [False, True])
 async def test_lookup_is_repeated_if_the_validator_set_has_grown(
     validators, monkeypatch, lists_one
