@@ -37,6 +37,8 @@ from tallystick.node.node_keys import rotate_key_files
 from tallystick.node.preflight import removal_message
 from tallystick.node.runtime.clock import Clock
 from tallystick.node.runtime.event_loop import Driver
+from tallystick.node.runtime.peer_requests import ScheduledHandler
+from tallystick.node.runtime.scheduler import Scheduler
 from tallystick.node.runtime.signature_workers import (
     InlineVerifiers,
     OffloadingVerifiers,
@@ -45,6 +47,7 @@ from tallystick.node.runtime.signature_workers import (
     create_thread_verifiers,
     report_no_workers,
 )
+from tallystick.node.runtime.telemetry import Telemetry
 from tallystick.node.spare_activation import ActivationRelay
 from tallystick.node.storage.control_requests import ControlListener
 from tallystick.node.storage.encrypted_store import EncryptedStore
@@ -107,12 +110,31 @@ def build_submitter(
     )
 
 
+def attach_scheduler(
+    scheduler: Scheduler, connections: PeerConnections, telemetry: Telemetry
+) -> None:
+    """Make every handler of the peer port take turns, and register the scheduler's metrics."""
+    handlers = connections.message_handlers
+    for name, handler in handlers.items():
+        handlers[name] = ScheduledHandler(scheduler, handler)
+    telemetry.watch(
+        "scheduled_seconds",
+        "Time spent on reads and peers' queries, on the event loop and in the worker thread.",
+        scheduler.get_used_seconds,
+        label="queue",
+        kind="counter",
+    )
+    description = "Reads and peers' queries that are waiting for their turn."
+    telemetry.watch("scheduled_waiting", description, scheduler.count_waiters)
+
+
 def build_id_keeper(
     config: NodeConfig,
     ledger: Ledger,
     store: NodeStore,
     id_store: IdStore | None,
     peers: PeerQueries,
+    scheduler: Scheduler,
 ) -> Component:
     """Return the component that backfills, expires and serves the id history."""
 
@@ -120,7 +142,9 @@ def build_id_keeper(
         folder = config.storage.archive
         return None if folder is None else Archive(folder, _current_storage_keys(store))
 
-    keeper = IdKeeper(ledger, id_store, peers, open_archive, config.storage.keep_ids_days * DAY_MS)
+    keeper = IdKeeper(
+        ledger, id_store, peers, scheduler, open_archive, config.storage.keep_ids_days * DAY_MS
+    )
     return Component("id history", keeper.start, keeper.stop)
 
 

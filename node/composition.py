@@ -34,6 +34,7 @@ from tallystick.node.api.state_metrics import (
 )
 from tallystick.node.api.visibility import allow_bank_grant, restrict_block_access
 from tallystick.node.components import (
+    attach_scheduler,
     build_id_keeper,
     build_pruning_components,
     build_rekeying_components,
@@ -187,6 +188,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             leading=driver.leadership,
             survey_validators=shared.build_surveyor(replica.ledger, signer, driver).survey,
             arrivals=driver.final_blocks,
+            scheduler=driver.scheduler,
             ledger_rows=partial(store.export, BACKED_UP, WIRE_CHUNK_BYTES),
             state_rows=partial(store.export, STATE_TABLES, WIRE_CHUNK_BYTES),
             waits=lambda account, payment_id: replica.pool.has_key(account + payment_id),
@@ -197,7 +199,9 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         extras = (
             *build_rekeying_components(config, store, id_store),
             *build_pruning_components(config, replica.ledger, store, driver, id_store),
-            build_id_keeper(config, replica.ledger, store, id_store, peer_queries),
+            build_id_keeper(
+                config, replica.ledger, store, id_store, peer_queries, driver.scheduler
+            ),
             build_removal_watcher(config, replica.ledger, shared.connections),
             Component("scores", _noop, scoring_submitter.close),
         )
@@ -243,6 +247,7 @@ def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed
             node=driver,
             submitter=None,
             arrivals=driver.final_blocks,
+            scheduler=driver.scheduler,
             audit=observer.findings,
             state_rows=partial(store.export, STATE_TABLES, WIRE_CHUNK_BYTES),
             **shared.common_dependencies,
@@ -446,6 +451,7 @@ class _SharedComponents:
                 await self.verifiers.close()
 
         self.connections.attach(driver)
+        attach_scheduler(driver.scheduler, self.connections, self.telemetry)
         self._rebind_logger = driver.rebind_logger
         reloads = ControlListener(self.config.data, "reload", self._reloader.reload)
         components = (

@@ -21,7 +21,8 @@ from tallystick.network.wire.transactions import ChangeBank, OpenAccount
 from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.node.api import schemas
-from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES
+from tallystick.node.api.dependencies import DEPENDENCIES
+from tallystick.node.api.receipt_reads import read_receipt
 from tallystick.node.api.route_terms import ANYBODY_KNOWN
 from tallystick.node.api.signed_reads import is_restricted
 from tallystick.server.http.parameters import parse_path_bytes
@@ -80,7 +81,7 @@ async def _was_opened_with_address(
     reader = request.app[DEPENDENCIES].node.reader
     height, index = int(position[1]), int(position[2])
     try:
-        receipt = await request.app[CPU_THROTTLE].read_receipt(reader, height, index)
+        receipt = await read_receipt(request, reader, height, index)
     except Refused:
         # Which positions exist would reveal the block's size. Whether it is stored is public.
         if is_restricted(request) and reader.block(height) is not None:

@@ -10,9 +10,9 @@ from tallystick.node.api import (
     base_state,
     block_feed,
 )
-from tallystick.node.api.cpu_throttle import CpuThrottle
-from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES, ApiDependencies
+from tallystick.node.api.dependencies import DEPENDENCIES, SCHEDULER, ApiDependencies
 from tallystick.node.api.description import ABOUT
+from tallystick.node.api.scheduling import schedule_route
 from tallystick.server.http.middleware import MiddlewareDependencies, make_application
 from tallystick.server.http.openapi import OPENAPI, defer_document
 from tallystick.server.http.route import Route
@@ -23,11 +23,11 @@ def make_app(dependencies: ApiDependencies, routes: Sequence[Route]) -> web.Appl
     middleware_parts = MiddlewareDependencies(
         dependencies.gate, dependencies.quotas, dependencies.meters, dependencies.credentials
     )
-    app = make_application(middleware_parts, routes)
+    app = make_application(middleware_parts, [schedule_route(route) for route in routes])
     app[DEPENDENCIES] = dependencies
     app[backup.BACKUP_LOCK] = asyncio.Lock()
     app[base_state.DOWNLOADERS] = set()
-    app[CPU_THROTTLE] = CpuThrottle()
+    app[SCHEDULER] = dependencies.scheduler
     app[block_feed.LONG_POLLS] = set()
     app.on_shutdown.append(block_feed.end_long_polls)
     app[OPENAPI] = defer_document(routes, dependencies.version, ABOUT)

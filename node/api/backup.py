@@ -6,7 +6,7 @@ cannot be mistaken for a complete backup.
 """
 
 import asyncio
-from collections.abc import Generator
+from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
 from typing import Final
 
@@ -71,7 +71,7 @@ async def download_backup(request: web.Request) -> web.StreamResponse:
         )
         chunks = encode_backup_stream(read_rows())
         try:
-            response = await stream_chunks(request, chunks)
+            response = await stream_chunks(request, chunks, asyncio.to_thread)
         except OperationalError as error:
             operation_log.warning("operation", outcome="failed", error=str(error))
             raise
@@ -86,11 +86,13 @@ async def download_backup(request: web.Request) -> web.StreamResponse:
 
 
 async def stream_chunks(
-    request: web.Request, chunks: Generator[bytes, None, None]
+    request: web.Request,
+    chunks: Generator[bytes, None, None],
+    run_in_thread: Callable[[Callable[[], bytes | None]], Awaitable[bytes | None]],
 ) -> web.StreamResponse:
     """Stream a generator's chunks to the client, producing each one in a thread."""
     # Read the first chunk before the headers, while an error can still be sent as problem+json.
-    chunk = await asyncio.to_thread(next, chunks, None)
+    chunk = await run_in_thread(lambda: next(chunks, None))
     response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
     await response.prepare(request)
     while chunk is not None:
@@ -104,7 +106,7 @@ async def stream_chunks(
                 request.transport.abort()
             raise ConnectionResetError("the client stopped reading the response") from None
         try:
-            chunk = await asyncio.to_thread(next, chunks, None)
+            chunk = await run_in_thread(lambda: next(chunks, None))
         except OperationalError:
             if request.transport is not None:
                 request.transport.abort()  # the response must not look complete

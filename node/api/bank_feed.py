@@ -14,9 +14,10 @@ from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api.block_feed import wait_for_height
 from tallystick.node.api.checkpoints import parse_height
-from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES
+from tallystick.node.api.dependencies import DEPENDENCIES
 from tallystick.node.api.route_terms import NEEDED, READERS
 from tallystick.node.api.visibility import check_bank_access
+from tallystick.node.runtime.scheduler import end_step
 from tallystick.server import bounds
 from tallystick.server.http.middleware import PRINCIPAL
 from tallystick.server.http.route import RouteTable
@@ -71,10 +72,8 @@ async def get_feed(request: web.Request) -> web.Response:
         return _build_response(reader.height, None)
     builder = reader.create_feed_builder(bank, first_height, last_height)
     while not builder.add_cached_blocks():
-        async with request.app[CPU_THROTTLE].acquire_for_bank(bank):
-            if request.transport is None:
-                raise bad_request_error("The client closed the connection.")
-            builder.add_stored_blocks()
+        builder.add_stored_blocks()
+        await end_step()
     summary = builder.summarize()
     statement = summary.build_statement(
         dependencies.network.chain, dependencies.network.genesis.lane

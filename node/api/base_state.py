@@ -3,7 +3,6 @@
 Both routes read a database snapshot in a worker thread. `network.proofs.base_state` has the format.
 """
 
-import asyncio
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, TypeAlias
@@ -26,7 +25,7 @@ from tallystick.node.api.backup import stream_chunks
 from tallystick.node.api.bank_feed import parse_feed_bank
 from tallystick.node.api.block_feed import wait_for_height
 from tallystick.node.api.checkpoints import parse_height
-from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES
+from tallystick.node.api.dependencies import DEPENDENCIES, SCHEDULER
 from tallystick.node.api.route_terms import ALL_READERS, NEEDED, READERS
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.accounts import decode_row
@@ -53,7 +52,9 @@ async def get_base_state(request: web.Request) -> web.StreamResponse:
     if request.method == hdrs.METH_HEAD:
         return web.Response(content_type=_CONTENT_TYPE)
     with _open_state(request, request[PRINCIPAL].name) as chunks:
-        return await stream_chunks(request, _encode_frames(chunks))
+        return await stream_chunks(
+            request, _encode_frames(chunks), request.app[SCHEDULER].run_in_thread
+        )
 
 
 @ROUTES.add(
@@ -75,7 +76,9 @@ async def get_feed_base_state(request: web.Request) -> web.Response:
     bank, height = parse_feed_bank(request), parse_height("at", request.query.get("at", ""))
     with _open_state(request, bank) as chunks:
         builder = await _read_state_at(request, chunks, bank, height)
-    state = await asyncio.to_thread(lambda: msgspec.msgpack.encode(builder.build()))
+    state = await request.app[SCHEDULER].run_in_thread(
+        lambda: msgspec.msgpack.encode(builder.build())
+    )
     network = dependencies.network
     statement = build_base_statement(network.chain, network.genesis.lane, bank, height, state)
     signer = require_present(dependencies.read_signer, "a validator has no read signer")
@@ -92,7 +95,8 @@ async def _read_state_at(
     """
     dependencies = request.app[DEPENDENCIES]
     missed = Refused(RejectReason.NOT_READY, f"Cannot read the state at height {height}.")
-    chunk = await asyncio.to_thread(next, chunks, None)
+    run_in_thread = request.app[SCHEDULER].run_in_thread
+    chunk = await run_in_thread(lambda: next(chunks, None))
     await wait_for_height(request.app, height, RECENT_MS)
     recent = require_present(dependencies.recent_writes, "a validator has no recent writes").blocks
     blocks = [block for block in recent if block.header.height <= height]
@@ -109,10 +113,9 @@ async def _read_state_at(
                 raise missed
 
     while chunk is not None:
-        async with request.app[CPU_THROTTLE].acquire_for_bank(bank):
-            add_rows(row for row in chunk if row[0] not in writes)
-            chunk = await asyncio.to_thread(next, chunks, None)
-    await asyncio.to_thread(add_rows, writes.items())
+        add_rows(row for row in chunk if row[0] not in writes)
+        chunk = await run_in_thread(lambda: next(chunks, None))
+    await run_in_thread(lambda: add_rows(writes.items()))
     return builder
 
 

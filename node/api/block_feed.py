@@ -1,8 +1,8 @@
 """Serves final blocks, exactly as stored, to clients that follow the ledger, such as the indexer
 (the books service).
 
-A client that is up to date can long-poll for the next block. Each block range is read as one
-throttled task (`cpu_throttle`); `node.core.sync.block_ranges` determines its contents.
+A client that is up to date can long-poll for the next block. Each block range is read in one
+turn of the scheduler; `node.core.sync.block_ranges` determines its contents.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from aiohttp import web
 from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api.checkpoints import parse_height
-from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES
+from tallystick.node.api.dependencies import DEPENDENCIES
 from tallystick.node.api.route_terms import BLOCK_READERS, NEEDED
 from tallystick.server import bounds
 from tallystick.server.http.route import RouteTable
@@ -50,8 +50,7 @@ async def get_blocks(request: web.Request) -> web.Response:
             "The parameter `from` must be at least 1, the height of the first block."
         )
     await wait_for_height(request.app, first_height, min(wait_ms, bounds.BLOCK_WAIT_MS_MAX))
-    async with request.app[CPU_THROTTLE].acquire():
-        body = request.app[DEPENDENCIES].node.reader.run(first_height)
+    body = request.app[DEPENDENCIES].node.reader.run(first_height)
     return web.Response(body=body, content_type=_CONTENT_TYPE)
 
 
@@ -71,8 +70,7 @@ async def get_incoming_findings(request: web.Request) -> web.Response:
     """
     height = parse_height("height", request.query.get("height", ""))
     after = parse_height("after", request.query.get("after", "0"))
-    async with request.app[CPU_THROTTLE].acquire():
-        body = request.app[DEPENDENCIES].node.reader.incoming_batches(height, after)
+    body = request.app[DEPENDENCIES].node.reader.incoming_batches(height, after)
     return web.Response(body=body, content_type=_CONTENT_TYPE)
 
 

@@ -14,7 +14,7 @@ from tallystick.network.proofs.json_format import to_document
 from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
-from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES
+from tallystick.node.api.dependencies import DEPENDENCIES
 from tallystick.node.api.route_terms import ANYBODY_KNOWN, BYTES_OR_JSON, NEEDED
 from tallystick.server import bounds
 from tallystick.server.auth.tokens import Scope
@@ -139,9 +139,8 @@ async def get_block_hashes(request: web.Request) -> web.Response:
     if from_param is None:
         raise bad_request_error("The parameter `from` is required.")
     first_height = parse_height("from", from_param)
-    async with request.app[CPU_THROTTLE].acquire():
-        reader = request.app[DEPENDENCIES].node.reader
-        packed_hashes = reader.read_block_hashes(first_height, bounds.LINKS_PER_ANSWER_MAX)
+    reader = request.app[DEPENDENCIES].node.reader
+    packed_hashes = reader.read_block_hashes(first_height, bounds.LINKS_PER_ANSWER_MAX)
     if accepts_only_json(request.headers):
         hex_hashes = [
             packed_hashes[offset : offset + LINK_BYTES].hex()
@@ -168,7 +167,6 @@ async def get_epoch_steps(request: web.Request) -> web.Response:
         raise bad_request_error(
             "The parameter `from` must be at least 1. The genesis document defines epoch 0."
         )
-    async with request.app[CPU_THROTTLE].acquire():
-        page = request.app[DEPENDENCIES].node.reader.read_epoch_page(first_epoch)
-        body = msgspec.json.encode(to_document(page))
+    page = request.app[DEPENDENCIES].node.reader.read_epoch_page(first_epoch)
+    body = msgspec.json.encode(to_document(page))
     return web.Response(body=body, content_type="application/json")

@@ -1,7 +1,7 @@
 """The dependencies of the API handlers, supplied by `node.composition` or by test fakes."""
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from aiohttp import web
@@ -17,7 +17,6 @@ from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.membership import MemberEntry
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.validator_survey import ValidatorSurvey
-from tallystick.node.api.cpu_throttle import CpuThrottle
 from tallystick.node.api.metrics import NodeRequestMetrics
 from tallystick.node.api.ports import (
     AccountView,
@@ -32,6 +31,7 @@ from tallystick.node.api.ports import (
 )
 from tallystick.node.api.scored_submitter import ScoredSubmitter
 from tallystick.node.core.sync.recent_writes import RecentWrites
+from tallystick.node.runtime.scheduler import Scheduler
 from tallystick.server.http.access_control import AccessControl
 from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.ratelimit.quotas import Quotas
@@ -152,7 +152,8 @@ class ApiDependencies:
     """Collects the reports of the connected peers. None on an observer."""
     encode_descriptors: Callable[[], bytes] = lambda: DESCRIPTORS.encode(())
     """Returns the address descriptors of this node and its peers."""
+    scheduler: Scheduler = field(default_factory=Scheduler)
 
 
 DEPENDENCIES = web.AppKey("parts", ApiDependencies)
-CPU_THROTTLE = web.AppKey("turns", CpuThrottle)
+SCHEDULER = web.AppKey("scheduler", Scheduler)

@@ -12,9 +12,9 @@ from tallystick.network.wire import bounds as wire_bounds
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION
-from tallystick.node.api.cpu_throttle import CpuThrottle
 from tallystick.node.api.dependencies import ApiDependencies
 from tallystick.node.core.effects import Answer
+from tallystick.node.runtime.scheduler import end_step
 from tallystick.server.auth.tokens import Principal
 
 TEMPORARY_REASONS: Final = frozenset(
@@ -23,12 +23,11 @@ TEMPORARY_REASONS: Final = frozenset(
 """Temporary refusal reasons, which say nothing about the transaction itself."""
 
 LOOKUP_BATCH: Final = 64
-"""Number of transactions looked up per event loop iteration, about 0.3 ms of work."""
+"""Number of transactions looked up in one turn, about 0.3 ms of work."""
 
 
 async def resolve_duplicates(
     dependencies: ApiDependencies,
-    throttle: CpuThrottle,
     principal: Principal,
     bodies: Sequence[bytes],
     answers: Sequence[Answer],
@@ -46,11 +45,12 @@ async def resolve_duplicates(
     lookup_count = dependencies.quotas.consume_lookups(principal.name, len(refused_indexes))
     for start in range(0, lookup_count, LOOKUP_BATCH):
         end = min(start + LOOKUP_BATCH, lookup_count)
-        async with throttle.acquire():
-            for index in refused_indexes[start:end]:
-                results[index] = _look_up_submission(
-                    dependencies, principal, bodies[index], answers[index]
-                )
+        if start:
+            await end_step()
+        for index in refused_indexes[start:end]:
+            results[index] = _look_up_submission(
+                dependencies, principal, bodies[index], answers[index]
+            )
     return tuple(results)
 
 

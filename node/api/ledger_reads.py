@@ -4,7 +4,6 @@ not final are never exposed.
 The access rules are in `tallystick.node.api.visibility`.
 """
 
-import asyncio
 import re
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -29,9 +28,10 @@ from tallystick.network.wire.transactions import Attest
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND, body_id, starts_with_fields
 from tallystick.node.api import schemas
 from tallystick.node.api.checkpoints import parse_height
-from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES
+from tallystick.node.api.dependencies import DEPENDENCIES, SCHEDULER
 from tallystick.node.api.outcome_summary import summarize_outcome
 from tallystick.node.api.ports import Ledger, LocationView
+from tallystick.node.api.receipt_reads import read_receipt, read_receipt_bundle
 from tallystick.node.api.route_terms import ALL_READERS, LOOKUP, NEEDED, OWN_LOOKUP, READ, READERS
 from tallystick.node.api.signed_reads import (
     begin_signed_read,
@@ -47,6 +47,7 @@ from tallystick.node.api.visibility import (
     may_see_attestations,
     may_see_findings,
 )
+from tallystick.node.runtime.scheduler import end_step
 from tallystick.server import bounds
 from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.server.http.middleware import PRINCIPAL
@@ -57,8 +58,8 @@ _UNTIL_MS = re.compile(r"[0-9]{1,16}")
 
 _ATTEST: Final = NUMBER_BY_KIND[Attest]
 
-IDS_PER_ITERATION: Final = 128
-"""Number of ids looked up per event loop iteration, about a millisecond of work."""
+IDS_PER_STEP: Final = 128
+"""Number of ids looked up in one turn, about a millisecond of work."""
 
 T = TypeVar("T")
 
@@ -133,7 +134,7 @@ async def get_receipt(request: web.Request) -> web.Response:
             RejectReason.NOT_FOUND,
             "No receipt yet: the transaction has not been ordered, or this node does not know it.",
         )
-    receipt = await request.app[CPU_THROTTLE].read_receipt(reader, location.height, location.index)
+    receipt = await read_receipt(request, reader, location.height, location.index)
     # Only a client that had the signed bytes can know the body id.
     is_sender = requested_body_id == receipt.outcome.body_id
     # Authorize before revealing anything.
@@ -169,7 +170,7 @@ async def _locate_rejected_transaction(
     if location is None or not is_restricted(request):
         return location
     # An accepted batch lists other banks' body ids. Their fate must look like that of unknown ones.
-    receipt = await request.app[CPU_THROTTLE].read_receipt(reader, location.height, location.index)
+    receipt = await read_receipt(request, reader, location.height, location.index)
     return location if (receipt.outcome.account, receipt.outcome.id) == (account, id_) else None
 
 
@@ -210,8 +211,8 @@ async def find_used_ids(request: web.Request) -> schemas.IdsResponse:
             indexes_by_height[location.height].append(location.index)
         if location is not None or reader.pending(account, payment_id) is not None:
             used_ids.add(payment_id.hex())
-        if count % IDS_PER_ITERATION == 0:
-            await asyncio.sleep(0)  # let other tasks run
+        if count % IDS_PER_STEP == 0:
+            await end_step()
     ordered_ids = [id_hex for id_hex in ids_request.ids if id_hex in used_ids]
     response = response.model_copy(update={"used": ordered_ids})
     if request.query.get("receipts") == "yes" and not READERS.isdisjoint(principal.scopes):
@@ -264,6 +265,7 @@ async def _attach_receipts(
     transactions: list[str] = []
     bundles: list[str] = []
     for height, indexes in sorted(indexes_by_height.items()):
+        await end_step()
         block = reader.block(height)
         if block is None or bytes_left <= 0:
             break
@@ -279,9 +281,7 @@ async def _attach_receipts(
         if not body_indexes:
             continue
         bodies_hex = [block.bodies[index].hex() for index in body_indexes]
-        bundle = await request.app[CPU_THROTTLE].read_receipt_bundle(
-            reader, height, body_indexes, request[PRINCIPAL].is_customer
-        )
+        bundle = await read_receipt_bundle(request, reader, height, body_indexes)
         transactions += bodies_hex
         bundles.append(bundle.hex())
         bytes_left -= len(bundles[-1]) + sum(map(len, bodies_hex))
@@ -355,10 +355,10 @@ async def get_absence_proof(request: web.Request) -> web.Response:
         check_account_access(principal, account, reader.account(account))
     if reader.height == 0:
         raise Refused(RejectReason.NOT_FOUND, "No block is certified yet.")
-    async with request.app[CPU_THROTTLE].acquire():
-        build_proof = reader.prepare_absence_proof(account, payment_id, digest, until_ms)
-        # Sorting and hashing a full window takes half a second, so use a thread.
-        proof = await asyncio.to_thread(build_proof)
+    # Sorting and hashing a full window takes half a second, so use a thread.
+    proof = await request.app[SCHEDULER].prepare_and_run_in_thread(
+        lambda: reader.prepare_absence_proof(account, payment_id, digest, until_ms)
+    )
     if signed_read is not None:  # building the proof has checked the statement
         chain = dependencies.network.chain
         lane = dependencies.network.genesis.lane
@@ -394,9 +394,7 @@ async def transaction(request: web.Request) -> schemas.TransactionResponse:
     reader = dependencies.node.reader
     location = reader.locate(account, payment_id)
     if location is not None:
-        receipt = await request.app[CPU_THROTTLE].read_receipt(
-            reader, location.height, location.index
-        )
+        receipt = await read_receipt(request, reader, location.height, location.index)
         check_receipt_access(reader, principal, receipt)
         return _build_ordered_response(receipt)
     pending_record = _get_authorized_pending_record(reader, principal, account, payment_id)

@@ -23,11 +23,12 @@ from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION, body_ids
 from tallystick.node.api import schemas
-from tallystick.node.api.cpu_throttle import CpuThrottle
-from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES, ApiDependencies, Network
+from tallystick.node.api.dependencies import DEPENDENCIES, ApiDependencies, Network
 from tallystick.node.api.duplicate_lookup import TEMPORARY_REASONS, resolve_duplicates
 from tallystick.node.api.outcome_summary import summarize_outcome
+from tallystick.node.api.receipt_reads import read_receipt, read_receipt_bundle
 from tallystick.node.api.route_terms import SUBMITTERS
+from tallystick.node.api.scheduling import run_in_turns
 from tallystick.node.api.schemas import TransactionsRequest
 from tallystick.node.api.scored_submitter import NO_CREDENTIALS
 from tallystick.node.api.submission_log import (
@@ -39,6 +40,7 @@ from tallystick.node.api.submission_log import (
 )
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
+from tallystick.node.runtime.scheduler import end_step
 from tallystick.server import bounds
 from tallystick.server.auth.tokens import Principal
 from tallystick.server.http.error_responses import (
@@ -61,8 +63,8 @@ TRANSACTIONS_MAX_HEADER: Final = "Tallystick-Transactions-Max"
 """Response header with the client's maximum transactions per request. Sent when a request exceeds
 it.
 """
-RESULTS_PER_ITERATION: Final = 64
-"""Number of JSON results built per event loop iteration, about 3 ms of work."""
+RESULTS_PER_STEP: Final = 64
+"""Number of JSON results built in one turn, about 3 ms of work."""
 _WAIT_BY_NAME: Final = {"received": Wait.RECEIVED, "accepted": Wait.ACCEPTED, "final": Wait.FINAL}
 _WAIT_BY_NUMBER: Final = {wait.value: wait for wait in Wait}
 
@@ -150,31 +152,27 @@ async def submit_transactions(request: web.Request) -> web.Response:
         dependencies.quotas.request_bytes.reserve(principal.name, len(body)),
     ):
         try:
-            return await handle_submission(request, dependencies, principal, body)
+            return await handle_submission(request, body)
         except Refused as error:
             log_refused_submission(principal.name, error)
             raise
 
 
-async def _handle_bulk_submission(
-    request: web.Request, dependencies: ApiDependencies, principal: Principal, body: bytes
-) -> web.Response:
+async def _handle_bulk_submission(request: web.Request, body: bytes) -> web.Response:
     """Handle a msgpack submission.
 
     If the request exceeds the per-request limit, accept as many transactions as the rate limit
     allows. Older wallets send 500 at a time and resubmit the rest.
     """
+    dependencies, principal = request.app[DEPENDENCIES], request[PRINCIPAL]
     _refuse_if_overloaded(dependencies)  # the node may have filled up while the body arrived
     submission = _parse_bulk_request(body)
     transaction_count = len(submission.transactions)
     request_max = dependencies.quotas.transactions_per_request_max(principal.participant)
     exceeds_limit = transaction_count > request_max
-    throttle = request.app[CPU_THROTTLE]
     wait = _WAIT_BY_NUMBER[submission.wait]
     answers, counts = await _submit_and_record_metrics(
-        dependencies,
-        throttle,
-        principal,
+        request,
         submission.transactions,
         wait,
         submission.timeout_ms,
@@ -182,27 +180,22 @@ async def _handle_bulk_submission(
     )
     response = build_overload_response(answers)
     if not response:
-        response = await _build_bulk_response(dependencies, throttle, principal, answers)
+        response = await _build_bulk_response(request, answers)
     log_bulk_submission(principal.name, answers, counts)
     if exceeds_limit:
         response.headers[TRANSACTIONS_MAX_HEADER] = str(request_max)
     return response
 
 
-async def _handle_json_submission(
-    request: web.Request, dependencies: ApiDependencies, principal: Principal, body: bytes
-) -> web.Response:
-    """Handle a JSON submission. Receipts that exceed the response size limit are left out."""
+async def _handle_json_submission(request: web.Request, body: bytes) -> web.Response:
+    """Handle a JSON submission. A large response is built in turns."""
     batches_once = _should_deduplicate_batches(request)
     submission = parse_json_body(body, TransactionsRequest)
     bodies = [bytes.fromhex(text.removeprefix("0x")) for text in submission.transactions]
-    throttle = request.app[CPU_THROTTLE]
     wait = _WAIT_BY_NAME[submission.wait]
     credentials = dict(zip(bodies, submission.payee_credentials, strict=False))
     answers, counts = await _submit_and_record_metrics(
-        dependencies,
-        throttle,
-        principal,
+        request,
         bodies,
         wait,
         submission.timeout_ms,
@@ -210,6 +203,21 @@ async def _handle_json_submission(
     )
     if refusal := build_overload_response(answers):
         return refusal
+    building = _build_json_response(request, bodies, answers, counts, batches_once)
+    if len(answers) > RESULTS_PER_STEP:
+        return await run_in_turns(request, building)
+    return await building
+
+
+async def _build_json_response(
+    request: web.Request,
+    bodies: Sequence[bytes],
+    answers: Sequence[Answer],
+    counts: Tally,
+    batches_once: bool,
+) -> web.Response:
+    """Build and log the results. Receipts that exceed the response size limit are left out."""
+    principal = request[PRINCIPAL]
     results: list[schemas.TransactionResult] = []
     batches: dict[bytes, schemas.Batch] = {}
     bytes_left = bounds.RECEIPTS_BYTES_PER_ANSWER_MAX
@@ -222,8 +230,8 @@ async def _handle_json_submission(
         if result.receipt is not None:
             bytes_left -= len(msgspec.json.encode(result.receipt))
         results.append(result)
-        if number % RESULTS_PER_ITERATION == 0:
-            await asyncio.sleep(0)  # let other tasks run
+        if number % RESULTS_PER_STEP == 0:
+            await end_step()
     if len(answers) == 1 and "bulk" not in request.query:
         log_single_submission(principal.name, results[0])
     else:
@@ -309,9 +317,7 @@ def _parse_bulk_request(body: bytes) -> BulkRequest:
 
 
 async def _submit_and_record_metrics(
-    dependencies: ApiDependencies,
-    throttle: CpuThrottle,
-    principal: Principal,
+    request: web.Request,
     bodies: Sequence[bytes],
     wait: Wait,
     timeout_ms: int,
@@ -325,6 +331,7 @@ async def _submit_and_record_metrics(
     request exceeds the per-request limit, or if there was no capacity and none of the transactions
     is already known.
     """
+    dependencies, principal = request.app[DEPENDENCIES], request[PRINCIPAL]
     refusal: Refused | None = None
     try:
         answers = await _submit_within_quota(
@@ -342,8 +349,8 @@ async def _submit_and_record_metrics(
         answers = (*answers, *refused_answers)
     counts = count_results(answers)
     if any(reason in TEMPORARY_REASONS for _, reason in counts):
-        resolved_answers = await resolve_duplicates(
-            dependencies, throttle, principal, bodies, answers
+        resolved_answers = await run_in_turns(
+            request, resolve_duplicates(dependencies, principal, bodies, answers)
         )
         if refusal is not None and resolved_answers == answers:
             raise refusal
@@ -439,7 +446,6 @@ async def build_transaction_result(
     such as the fraud score, are removed for customers.
     """
     dependencies = request.app[DEPENDENCIES]
-    throttle = request.app[CPU_THROTTLE]
     account, payment_id, digest = identify_transaction(dependencies.network, raw)
     receipt = None
     state = answer.state
@@ -449,8 +455,8 @@ async def build_transaction_result(
         retry_later_message(answer.reason) if answer.reason in TEMPORARY_REASONS else answer.detail
     )
     if answer.state == "final":
-        full_receipt = await throttle.read_receipt(
-            dependencies.node.reader, answer.height, answer.index
+        full_receipt = await read_receipt(
+            request, dependencies.node.reader, answer.height, answer.index
         )
         if request[PRINCIPAL].is_customer:
             full_receipt = strip_findings(full_receipt)
@@ -492,19 +498,13 @@ def identify_transaction(network: Network, raw: bytes) -> tuple[str | None, str 
     return transaction.account.hex(), transaction.id.hex(), digest
 
 
-async def _build_bulk_response(
-    dependencies: ApiDependencies,
-    throttle: CpuThrottle,
-    principal: Principal,
-    answers: Sequence[Answer],
-) -> web.Response:
+async def _build_bulk_response(request: web.Request, answers: Sequence[Answer]) -> web.Response:
     """Build the msgpack response to a bulk submission: one result per transaction, followed by the
     receipts grouped by block.
 
     Each result is [state, body id, reason number, height, index].
     """
-    reader = dependencies.node.reader
-    is_customer = principal.is_customer
+    reader = request.app[DEPENDENCIES].node.reader
     indexes_by_height: dict[int, set[int]] = {}
     for answer in answers:
         if answer.state == "final":
@@ -514,9 +514,7 @@ async def _build_bulk_response(
     for height, indexes in sorted(indexes_by_height.items()):
         if bytes_left <= 0:
             break
-        bundles[height] = await throttle.read_receipt_bundle(
-            reader, height, tuple(sorted(indexes)), is_customer
-        )
+        bundles[height] = await read_receipt_bundle(request, reader, height, tuple(sorted(indexes)))
         bytes_left -= len(bundles[height])
     rows = []
     for answer in answers:

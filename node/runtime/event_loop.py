@@ -58,6 +58,8 @@ from tallystick.node.runtime.crash_report import (
 )
 from tallystick.node.runtime.disk_writer import BatchWriter, GroupCommit
 from tallystick.node.runtime.leadership import Leadership
+from tallystick.node.runtime.peer_requests import HistoryRequests, is_history_request
+from tallystick.node.runtime.scheduler import Scheduler
 from tallystick.node.runtime.signature_workers import Verifiers
 from tallystick.node.runtime.submissions import Submissions
 from tallystick.node.runtime.telemetry import Telemetry
@@ -194,6 +196,8 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         )
         self.final_blocks = FinalBlockNotifier()
         self.rebind_logger()
+        self.scheduler = Scheduler()
+        self._history_requests = HistoryRequests(self.scheduler, self._handle_event)
         self._checks = CheckQueue()
         self._checkers: list[asyncio.Task[None]] = []
         self._trace: deque[tuple[int, TraceEvent]] = deque(maxlen=TRACE_EVENTS_MAX)
@@ -231,6 +235,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
             task.cancel()
         await asyncio.gather(*self._checkers, return_exceptions=True)
         self._fail_waiters("the node is stopping")
+        await self._history_requests.stop()
         await self._writer.stop()
 
     def on_peer_up(self, peer: NodeId) -> None:
@@ -240,8 +245,11 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self._handle_event(PeerDown(peer))
 
     def on_frame(self, peer: NodeId, frame: bytes) -> None:
-        """Handle a message from a peer immediately, without creating a task or queueing it."""
-        self._handle_event(PeerFrame(peer, frame))
+        """Handle a message from a peer immediately, unless it is a request that takes turns."""
+        if is_history_request(frame):
+            self._history_requests.put(peer, frame)
+        else:
+            self._handle_event(PeerFrame(peer, frame))
 
     async def submit(
         self,

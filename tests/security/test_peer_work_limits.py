@@ -2,6 +2,7 @@
 
 import asyncio
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -12,8 +13,14 @@ from tallystick.node.core.effects import CheckBodies
 from tallystick.node.core.events import Wait
 from tallystick.node.core.mempool import forward_filter, peer_intake, pool
 from tallystick.node.core.mempool.admission import BodyChecker
-from tallystick.node.core.messages import AttachedPayments, BodiesResponse, Forward, Held
-from tallystick.node.maintenance.id_history.peer_queries import PENDING_QUERIES_MAX, PeerQueries
+from tallystick.node.core.messages import (
+    AttachedPayments,
+    Blocks,
+    BodiesResponse,
+    Forward,
+    Held,
+    Outlines,
+)
 from tallystick.node.runtime.check_queue import SLICE_BYTES, CheckQueue
 from tallystick.node.surveyor import Surveyor
 from tests.sim.crypto import VoteKeys
@@ -219,18 +226,12 @@ async def test_split_request_is_answered_once_and_in_order():
     assert (earlier, last.token, last.verdicts) == ([None, None], 7, bodies)
 
 
-async def test_id_queries_of_one_validator_take_turns_and_are_limited():
-    ledger, served = ReplicaNetwork().get_replica(LEADER).ledger, []
-    peers = [SimpleNamespace(node=v.id, tls_key_hash=v.tls_key_hash) for v in ledger.voters]
-    connections = SimpleNamespace(message_handlers={}, find_peer=peers.__getitem__)
-    PeerQueries(ledger, connections, bytes).serve_queries(
-        "ids", lambda query: served.append(query) or asyncio.sleep(0, b"")
-    )
-    handle = connections.message_handlers["ids"]
-    flood = [handle(b"junk", HOSTILE) for _ in range(100)]
-    await asyncio.gather(*flood, handle(b"honest", HONEST))
-    assert (served.index(b"honest"), served.count(b"junk")) == (1, PENDING_QUERIES_MAX)
-    assert await handle(b"later", HOSTILE)
+@pytest.mark.parametrize("response", [Blocks(1, 0, (), None), Outlines(1, 0, (), None, None)])
+def test_unrequested_range_is_not_decoded(response, monkeypatch):
+    network, codec = ReplicaNetwork(), Mock()
+    monkeypatch.setattr("tallystick.node.core.messages.CATCH_UP_MESSAGE", codec)
+    network.deliver_catch_up(HOSTILE, LEADER, response, asked=False)
+    codec.decode.assert_not_called()
 
 
 async def test_concurrent_requests_share_one_report():

@@ -6,9 +6,6 @@ from pathlib import Path
 
 from msgspec import Struct, inspect
 
-from tallystick.consensus.pbft import messages as pbft
-from tallystick.consensus.raft import messages as raft
-from tallystick.network import handshake
 from tallystick.network.proofs.block_range import BlockRange, BlockRangeResponse
 from tallystick.network.proofs.epoch_steps import EpochPage
 from tallystick.network.proofs.feed_pages import FeedPage, SignedFeedSummary
@@ -18,22 +15,14 @@ from tallystick.network.proofs.return_statements import ReturnQuery, ReturnState
 from tallystick.network.transport.address_descriptor import AddressDescriptor
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.validator_survey import SurveyedNode
-from tallystick.node.core import messages
 from tallystick.node.core.ledger.block_data import BlockData
-from tallystick.node.core.sync.checkpoints import Share
 from tallystick.node.maintenance.disaster.report import SignedReport
 from tallystick.node.maintenance.id_history.entries import EntryRange
 from tallystick.node.maintenance.id_history.keeper import RangeQuery
 from tallystick.node.spare_activation import ActivationStatus
+from tests.tidy.peer_messages import MESSAGES_BY_CHANNEL
 
 DESIGN = Path(__file__).resolve().parents[2] / "network" / "DESIGN.md"
-TYPES_BY_CHANNEL = {
-    Channel.SESSION: (handshake.Hello, handshake.Refusal),
-    Channel.CONSENSUS: (pbft.Message, raft.Message, BlockData),
-    Channel.BODIES: (messages.BodyMessage,),
-    Channel.CATCH_UP: (messages.CatchUpMessage,),
-    Channel.CHECKPOINTS: (Share,),
-}
 FEED_TYPES = (BlockRangeResponse, BlockRange, FeedPage, SignedFeedSummary, IncomingBatch, EpochPage)
 FILE_TYPES = (SignedReport,)
 REPORT_TYPES = (SurveyedNode, AddressDescriptor, ActivationStatus)
@@ -87,8 +76,8 @@ def find_mismatches(root_types, text):
 
 
 def test_every_message_field_has_one_row():
-    peer_types = [kind for channel in Channel for kind in TYPES_BY_CHANNEL[channel]]
-    root_types = (*peer_types, *FEED_TYPES, *FILE_TYPES, *REPORT_TYPES, *ID_TYPES)
+    peer_types = [kind for channel in Channel for kind in MESSAGES_BY_CHANNEL[channel]]
+    root_types = (*peer_types, BlockData, *FEED_TYPES, *FILE_TYPES, *REPORT_TYPES, *ID_TYPES)
     assert find_mismatches(root_types, DESIGN.read_text("utf-8")) == []
 
 

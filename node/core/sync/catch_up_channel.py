@@ -4,6 +4,7 @@ transactions of fetched blocks verified.
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import Final
 
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core import messages
@@ -14,6 +15,18 @@ from tallystick.node.core.mempool.tx_origins import PendingVerifications
 from tallystick.node.core.proposals.validation import ProposalValidator
 from tallystick.node.core.sync.block_server import CatchUpServer
 from tallystick.node.core.sync.catch_up import CatchUp, look_up_in_mempool
+
+_BLOCKS_TAG: Final = messages.Blocks.__struct_config__.tag
+_SNAPSHOT_TAGS: Final = frozenset(
+    kind.__struct_config__.tag
+    for kind in (
+        messages.Outlines,
+        messages.StateChunk,
+        messages.HorizonResponse,
+        messages.EpochsResponse,
+    )
+)
+"""The large responses that only a joining node requests."""
 
 
 @dataclass(slots=True)
@@ -30,6 +43,8 @@ class CatchUpChannel:
         """Handle a message, and return whether it brought a proposal that validation waits for.
         Raises `Refused` if the payload cannot be decoded.
         """
+        if self._is_unrequested_response(peer, payload):
+            return False
         ledger = self.catch_up.ledger
         match messages.CATCH_UP_MESSAGE.decode(payload):
             case messages.Blocks() | messages.BelowSnapshot() as blocks:
@@ -45,6 +60,12 @@ class CatchUpChannel:
                     self.catch_up.on_peer_ahead(peer, now_ms)  # it has blocks that we are missing
                 self.server.handle_request(request, peer, ledger, self.validator, now_ms, step)
         return False
+
+    def _is_unrequested_response(self, peer: NodeId, payload: bytes) -> bool:
+        """Recognize a useless response by its tag. Decoding it could create a million objects."""
+        tag = payload[1] if len(payload) > 1 else None  # it follows the array's header
+        is_awaited = peer in self.catch_up.awaited_peers
+        return tag in _SNAPSHOT_TAGS or (tag == _BLOCKS_TAG and not is_awaited)
 
     def on_checked(self, token: int, results: tuple[BodyVerdict, ...], now_ms: int) -> bool:
         """Apply the blocks that waited for this verification. Return False if it is not ours."""

@@ -62,6 +62,21 @@ def iter_entries(packed: bytes) -> Iterator[Entry]:
     return map(Entry._make, ENTRY.iter_unpack(packed))
 
 
+def lacks_terms(block: BlockEntries) -> bool:
+    """Return whether the block has a use of an id whose terms are unknown."""
+    return NO_TERMS in block.entries and any(
+        entry.kind == EntryKind.USE and entry.terms == NO_TERMS
+        for entry in iter_entries(block.entries)
+    )
+
+
+def fill_terms(block: BlockEntries, source: BlockEntries) -> BlockEntries:
+    """Return the block with its missing terms taken from otherwise equal entries of `source`."""
+    complete = {entry._replace(terms=NO_TERMS): entry for entry in iter_entries(source.entries)}
+    entries = [ENTRY.pack(*complete.get(entry, entry)) for entry in iter_entries(block.entries)]
+    return BlockEntries(block.height, block.time_ms, b"".join(entries))
+
+
 def extract_range(records: list[BlockRecord]) -> EntryRange:
     """Return the entries of consecutive blocks. Raises `OperationalError` if one is damaged."""
     blocks = tuple(block for block in map(_extract_block, records) if block.entries)

@@ -4,8 +4,9 @@ Gaps are filled from the newest block down, so every step extends the heights th
 """
 
 import asyncio
+import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from typing import Annotated, Final
 
@@ -21,13 +22,15 @@ from tallystick.network.wire.keys import verify_vote
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.maintenance.id_history.backfill import find_agreed_range, read_certified_range
-from tallystick.node.maintenance.id_history.entries import EntryRange
+from tallystick.node.maintenance.id_history.entries import EntryRange, lacks_terms
 from tallystick.node.maintenance.id_history.peer_queries import PeerQueries
 from tallystick.node.maintenance.id_history.store import IdStore
+from tallystick.node.maintenance.id_history.terms_repair import TermsRepair
 from tallystick.node.maintenance.prune.archive import Archive, ArchivedBlocks
 from tallystick.node.maintenance.prune.online_pruner import PAUSE_FACTOR
 from tallystick.node.maintenance.verify.checked_reads import CorruptRowError, read_block
 from tallystick.node.maintenance.verify.validator_sets import Epochs
+from tallystick.node.runtime.scheduler import Scheduler
 from tallystick.node.storage.encrypted_store import EncryptedStore
 
 RANGE_MESSAGE: Final = "id-range"
@@ -60,6 +63,7 @@ class IdKeeper:
         ledger: Ledger,
         store: IdStore | None,
         peers: PeerQueries,
+        scheduler: Scheduler,
         get_archive: Callable[[], Archive | None],
         retention_ms: int,
         check_vote: Verify = verify_vote,
@@ -67,6 +71,7 @@ class IdKeeper:
         self._ledger = ledger
         self._store = store
         self._peers = peers
+        self._scheduler = scheduler
         self._get_archive = get_archive
         self._retention_ms = retention_ms
         self._epochs = Epochs(ledger.genesis, check_vote)
@@ -74,28 +79,33 @@ class IdKeeper:
         self._is_filter_loading = True
         self._archived_blocks: ArchivedBlocks | None = None
         """The archive's index, while a gap is being filled."""
-        self._serving_lock = asyncio.Lock()
+        self._serving_lock = threading.Lock()
+        """Held while the worker thread reads a range for a peer."""
         self._stopping = asyncio.Event()
-        self._task: asyncio.Task[None] | None = None
+        self._tasks: list[asyncio.Task[None]] = []
         peers.serve_queries(RANGE_MESSAGE, self._respond_to_peer)
 
     async def start(self) -> None:
-        if self._store is not None:
-            self._task = start_background_task(self._maintain_store(self._store), "id history")
+        if (store := self._store) is not None:
+            repair = TermsRepair(store, self.fetch_range)
+            maintaining = self._repeat_step(lambda: self.run_step(store))
+            repairing = self._repeat_step(lambda: repair.run_step(self._ledger.time_ms))
+            self._tasks.append(start_background_task(maintaining, "id history"))
+            self._tasks.append(start_background_task(repairing, "id terms"))
 
     async def stop(self) -> None:
-        """Stop after the current step, so that no database is closed during a read."""
+        """Stop after the current steps, so that no database is closed during a read."""
         self._stopping.set()
-        async with self._serving_lock:
-            if self._task is not None:
-                await self._task
+        await asyncio.to_thread(self._serving_lock.acquire)
+        self._serving_lock.release()
+        await asyncio.gather(*self._tasks)
 
-    async def _maintain_store(self, store: IdStore) -> None:
+    async def _repeat_step(self, run_step: Callable[[], Awaitable[bool]]) -> None:
         pause_s = 0.0
         while not self._stopping.is_set():
             started_s = time.monotonic()
             try:
-                has_progressed = await self.run_step(store)
+                has_progressed = await run_step()
                 busy_s = time.monotonic() - started_s
                 pause_s = PAUSE_FACTOR * busy_s if has_progressed else IDLE_PAUSE_S
             except Exception as error:  # noqa: BLE001  # consensus does not depend on this store
@@ -127,9 +137,8 @@ class IdKeeper:
         first = 1 + max((lower.last for lower in store.spans if lower.last < span.first), default=0)
         query = RangeQuery(first, span.first - 1)
         self._learn_epochs()
-        entries = await asyncio.to_thread(self._read_archive, query) or await self._fetch_range(
-            query
-        )
+        entries = await asyncio.to_thread(self._read_archive, query)
+        entries = entries or await self.fetch_range(query.first, query.last)
         if entries is None:
             raise OperationalError(
                 f"neither the archive nor f+1 validators have the ids of block {query.last}"
@@ -153,13 +162,15 @@ class IdKeeper:
                 self._archived_blocks = ArchivedBlocks(archive)
 
         def find_records(height: int) -> Iterator[BlockRecord]:
-            if self._archived_blocks is not None:
-                yield from self._archived_blocks.find_records(height)
+            if (archived_blocks := self._archived_blocks) is not None:
+                yield from archived_blocks.find_records(height)
             yield from self._find_ledger_records(height)
 
         return read_certified_range(find_records, self._epochs, query.first, query.last)
 
-    async def _fetch_range(self, query: RangeQuery) -> EntryRange | None:
+    async def fetch_range(self, first: int, last: int) -> EntryRange | None:
+        """Return the entries from `last` down towards `first` on which f+1 validators agree."""
+        query = RangeQuery(first, last)
         needed = self._ledger.members.faults + 1
         ranges: dict[int, EntryRange] = {}
         agreed_range = None
@@ -169,9 +180,10 @@ class IdKeeper:
             ranges[response.signature.signer] = ENTRY_RANGE.decode(response.payload)
             if len(ranges) >= needed:
                 agreed_range = find_agreed_range(ranges.values(), query.last, needed)
-            # One validator must not slow the backfill down with short ranges.
-            longest_first = min(entries.first for entries in ranges.values())
-            return agreed_range is not None and agreed_range.first == longest_first
+            # One validator must neither blank the terms nor slow us down with short ranges.
+            if agreed_range is None or any(map(lacks_terms, agreed_range.blocks)):
+                return False
+            return agreed_range.first == min(entries.first for entries in ranges.values())
 
         await self._peers.collect_responses(
             RANGE_MESSAGE, RANGE_QUERY.encode(query), accept, needed, RANGE_TIMEOUT_S
@@ -180,13 +192,16 @@ class IdKeeper:
 
     async def _respond_to_peer(self, encoded_query: bytes) -> bytes:
         query = RANGE_QUERY.decode(encoded_query)
-        async with self._serving_lock:  # peers cannot occupy more than one worker thread
-            if self._stopping.is_set():
-                return b""
-            self._learn_epochs()
-            entries = None
-            with suppress(OperationalError):
-                entries = await asyncio.to_thread(self._read_own_range, query.first, query.last)
+        if self._stopping.is_set():
+            return b""
+        self._learn_epochs()
+        return await self._scheduler.run_in_thread(lambda: self._encode_own_range(query))
+
+    def _encode_own_range(self, query: RangeQuery) -> bytes:
+        entries = None
+        with self._serving_lock, suppress(OperationalError):
+            if not self._stopping.is_set():
+                entries = self._read_own_range(query.first, query.last)
         return b"" if entries is None else ENTRY_RANGE.encode(entries)
 
     def _read_own_range(self, first: int, last: int) -> EntryRange | None:

@@ -1,6 +1,5 @@
 """Answers which ids an account has used, from the ledger and from the id history."""
 
-import asyncio
 from collections.abc import Sequence
 from typing import Final
 
@@ -24,10 +23,11 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.maintenance.id_history.peer_queries import PeerQueries
 from tallystick.node.maintenance.id_history.store import IdStore, Span
+from tallystick.node.runtime.scheduler import end_step
 
 LOOKUP_MESSAGE: Final = "used-ids"
-IDS_PER_ITERATION: Final = 64
-"""Number of ids looked up per event loop iteration, about a millisecond of work."""
+IDS_PER_STEP: Final = 64
+"""Number of ids looked up in one turn, about a millisecond of work."""
 
 _log = structlog.get_logger("ids")
 
@@ -60,14 +60,12 @@ class IdLookup:
 
         time_ms, span = ledger.time_ms, find_span()
         uses: list[tuple[bytes, IdUse]] = []
-        for start in range(0, len(query.ids), IDS_PER_ITERATION):
+        for start in range(0, len(query.ids), IDS_PER_STEP):
             if start:
                 span = max(span, find_span())
-                await asyncio.sleep(0)
+                await end_step()
                 span = max(span, find_span())
-            uses += self._find_uses(
-                query.account, query.ids[start : start + IDS_PER_ITERATION], store
-            )
+            uses += self._find_uses(query.account, query.ids[start : start + IDS_PER_STEP], store)
         span = max(span, find_span())  # claim only what was stored throughout the lookup
         is_complete = (
             span.first == 1

@@ -5,7 +5,6 @@ does not count them as misbehaviour.
 """
 
 import asyncio
-from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
@@ -23,9 +22,6 @@ from tallystick.node.core.ledger.ledger import Ledger
 
 HEDGE_DIVISOR: Final = 4
 """All validators are asked once this fraction of the timeout has passed without a response."""
-
-PENDING_QUERIES_MAX: Final = 64
-"""One validator's queries of one kind that may wait. They are answered one at a time."""
 
 
 class PeerQueries:
@@ -48,22 +44,13 @@ class PeerQueries:
 
     def serve_queries(self, name: str, respond: Callable[[bytes], Awaitable[bytes]]) -> None:
         """Answer the messages called `name` from current validators, and from no other sender."""
-        turns: defaultdict[NodeId, asyncio.Lock] = defaultdict(asyncio.Lock)
-        pending_counts: Counter[NodeId] = Counter()
 
         async def handle_query(query: bytes, sender: NodeId | None) -> bytes:
             peer = None if sender is None else self._connections.find_peer(sender)
-            if peer is None or pending_counts[peer.node] >= PENDING_QUERIES_MAX:
-                return b""
-            if any(peer.tls_key_hash == voter.tls_key_hash for voter in self._ledger.voters):
-                pending_counts[peer.node] += 1
-                try:
-                    async with turns[peer.node]:
-                        with suppress(Refused):
-                            response = self.sign_response(query, await respond(query))
-                            return SIGNED_RESPONSE.encode(response)
-                finally:
-                    pending_counts[peer.node] -= 1
+            voters = self._ledger.voters
+            if peer and any(peer.tls_key_hash == voter.tls_key_hash for voter in voters):
+                with suppress(Refused):
+                    return SIGNED_RESPONSE.encode(self.sign_response(query, await respond(query)))
             return b""
 
         self._connections.message_handlers[name] = handle_query

@@ -1,9 +1,6 @@
 """Determines how much of a payment the payee's bank has returned, from any of its accounts."""
 
-import asyncio
-import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -34,12 +31,11 @@ from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.node.maintenance.id_history.entries import EntryKind, iter_entries
 from tallystick.node.maintenance.id_history.peer_queries import PeerQueries
 from tallystick.node.maintenance.id_history.store import IdStore
+from tallystick.node.runtime.scheduler import end_step
 
 RETURNS_MESSAGE: Final = "returns"
 ACCOUNTS_PER_STEP: Final = 256
-"""Number of accounts searched per event loop iteration, a few milliseconds of work."""
-PAUSE_RATIO: Final = 4
-"""Pause after a step ÷ its CPU time. All queries together get at most a fifth of the event loop."""
+"""Number of accounts searched in one turn, a few milliseconds of work."""
 SEARCHES_MAX: Final = 1_024
 """Number of searches whose progress is kept, so that a repeated query continues where it ended."""
 
@@ -61,7 +57,6 @@ class ReturnLookup:
     ) -> None:
         self._ledger, self._reader, self._store, self._peers = ledger, reader, store, peers
         self._searches = BoundedCache[tuple[int, bytes], _Search](limit=SEARCHES_MAX)
-        self._turn = asyncio.Lock()
         peers.serve_queries(RETURNS_MESSAGE, self.respond)
 
     async def collect_statements(self, query: bytes, relays: bool) -> list[SignedResponse]:
@@ -87,37 +82,32 @@ class ReturnLookup:
         except (OperationalError, Refused):
             return RETURN_STATEMENT.encode(ReturnStatement(missing="ids"))
 
-    @asynccontextmanager
-    async def _take_turn(self, height: int) -> AsyncIterator[None]:
-        """Run a step that needs every id from `height`, then leave the event loop to others."""
-        async with self._turn:
-            started_s, first = time.thread_time(), self._ledger.first
-            if (self._store.find_span(first - 1).first if self._store else first) > height:
-                raise OperationalError("the id history is incomplete")
-            try:
-                yield
-            finally:
-                await asyncio.sleep((time.thread_time() - started_s) * PAUSE_RATIO)
+    async def _begin_step(self, height: int) -> None:
+        """Wait for the next turn, and check that this node then has every id from `height`."""
+        await end_step()
+        first = self._ledger.first
+        if (self._store.find_span(first - 1).first if self._store else first) > height:
+            raise OperationalError("the id history is incomplete")
 
     async def _build_statement(self, query: ReturnQuery) -> ReturnStatement:
         if self._ledger.height < max(query.min_height, query.height):
             return ReturnStatement(missing="blocks")
         payee = self._ledger.account(query.leg.creditor)
-        async with self._take_turn(query.height):
-            if payee is None or query.leg not in query.legs or not self._has_settled(query):
-                return ReturnStatement(missing="payment")
+        await self._begin_step(query.height)
+        if payee is None or query.leg not in query.legs or not self._has_settled(query):
+            return ReturnStatement(missing="payment")
         settled_minor = pending_minor = 0
         for return_id in derive_return_ids(query.id):
             claim_id = derive_claim_id(query.height, query.index, return_id)
             is_attempted = False
             for account in await self._search(payee.participant, return_id, claim_id, query.height):
-                async with self._take_turn(query.height):
-                    status, amount = self._read_use(query, account, return_id, query.leg.debtor)
-                    is_attempted |= status is not None
-                    if status is None:  # a claim counts until the return has used its id
-                        _, amount = self._read_use(query, account, claim_id, account)
-                    elif status != Status.SETTLED and status not in INTERIM_STATUSES:
-                        continue
+                await self._begin_step(query.height)
+                status, amount = self._read_use(query, account, return_id, query.leg.debtor)
+                is_attempted |= status is not None
+                if status is None:  # a claim counts until the return has used its id
+                    _, amount = self._read_use(query, account, claim_id, account)
+                elif status != Status.SETTLED and status not in INTERIM_STATUSES:
+                    continue
                 if amount is None:
                     return ReturnStatement(missing="amount")
                 if status == Status.SETTLED:
@@ -179,16 +169,16 @@ class ReturnLookup:
         if not search or search.height < max(ledger.first, height - count // ACCOUNTS_PER_STEP):
             search = self._searches.put((bank, claim_id), _Search(height))
         while search.next_serial < count or search.height < height:
-            async with self._take_turn(since):
-                if serials := range(search.next_serial, count)[:ACCOUNTS_PER_STEP]:
-                    search.accounts |= self._search_accounts(ParticipantId(bank), serials, ids)
-                    search.next_serial = serials.stop
-                elif search.height < height:
-                    if (block := ledger.block(search.height + 1)) is None:
-                        raise OperationalError("a block was pruned during the search")
-                    rows = (row for row in block.outcomes if return_id in row or claim_id in row)
-                    search.accounts.update(OUTCOME.decode_trusted(row).account for row in rows)
-                    search.height += 1
+            await self._begin_step(since)
+            if serials := range(search.next_serial, count)[:ACCOUNTS_PER_STEP]:
+                search.accounts |= self._search_accounts(ParticipantId(bank), serials, ids)
+                search.next_serial = serials.stop
+            elif search.height < height:
+                if (block := ledger.block(search.height + 1)) is None:
+                    raise OperationalError("a block was pruned during the search")
+                rows = (row for row in block.outcomes if return_id in row or claim_id in row)
+                search.accounts.update(OUTCOME.decode_trusted(row).account for row in rows)
+                search.height += 1
         records = ((account, ledger.account(account)) for account in search.accounts)
         return {account for account, record in records if record and record.participant == bank}
 

@@ -3,6 +3,7 @@
     B + height (6) + page number (2) → block timestamp (8), and up to `PAGE_ENTRIES` entries
     i + hash of a name (16)          → the position of the latest page with an entry of that name
     m/spans                          → the heights whose entries are all stored
+    m/unchecked                      → the heights whose entries may lack terms; if absent, all
 
 One atomic write changes the entries together with the spans, so the store never claims a block that
 it lacks. `node/maintenance/DESIGN.md` explains why this is not a table of the ledger.
@@ -31,7 +32,9 @@ from tallystick.node.maintenance.id_history.entries import (
     EntryKind,
     EntryRange,
     extract_range,
+    fill_terms,
     iter_entries,
+    lacks_terms,
 )
 from tallystick.node.maintenance.store_factory import Keys, add_encryption
 from tallystick.node.storage.folder_contents import IDS_FOLDER
@@ -50,12 +53,15 @@ missed in it, even if its own filter answered them, so lookups of new ids must r
 """
 DISK_BYTES_PER_FILTER_BYTE: Final = 32
 """Gives about 40 bits per id, so that one lookup in 40 reaches LevelDB."""
+UNCHECKED_SPANS_MAX: Final = 256
+"""Beyond this, the oldest spans that may lack terms are joined, with the heights between them."""
 UNKNOWN_MS: Final = 2**63 - 1
 
 _PAGE: Final = schema.BLOCK
 """An encrypted store keeps the keys of this table in order."""
 _INDEX: Final = b"i"
 _SPANS_KEY: Final = b"m/spans"
+_UNCHECKED_KEY: Final = b"m/unchecked"
 _IDENTITY_KEY: Final = b"m/identity"
 _FORMAT: Final = b"tallystick-ids/1"
 
@@ -92,10 +98,13 @@ class IdStore:
             if self.rows.get(_IDENTITY_KEY) not in (None, self._identity):
                 raise OperationalError(f"{folder} belongs to another network or a later release")
             stored_spans = self.rows.get(_SPANS_KEY)
+            unchecked = self.rows.get(_UNCHECKED_KEY)
         except OperationalError:
             self.close()
             raise
         self.spans = _SPANS.decode_trusted(stored_spans) if stored_spans else []
+        self.unchecked_spans = _SPANS.decode_trusted(unchecked) if unchecked else self.spans
+        """The heights whose entries may lack terms."""
 
     def close(self) -> None:
         self.rows.close()
@@ -196,8 +205,34 @@ class IdStore:
                     if position > (self.rows.get(key) or b"")
                 }
             spans = _merge_spans([*self.spans, Span(entry_range.first, entry_range.last, since_ms)])
-            self._write({**pages, **positions}, spans)
+            unchecked = self.unchecked_spans
+            if any(map(lacks_terms, entry_range.blocks)):
+                unchecked = [*unchecked, Span(entry_range.first, entry_range.last)]
+            self._write({**pages, **positions}, spans, unchecked)
             self.spans = spans
+
+    def check_terms(
+        self, first: int, last: int, agreed_blocks: Iterable[BlockEntries] = ()
+    ) -> EntryRange:
+        """Return a range like `read_range`, and record which of its heights still lack terms.
+
+        Missing terms are first taken from `agreed_blocks` and stored. Nothing else is changed.
+        """
+        with self.write_lock:
+            stored = self.read_range(first, last)
+            blocks = {block.height: block for block in stored.blocks}
+            pages: Pairs = {}
+            for source in agreed_blocks:
+                block = blocks.get(source.height)
+                if block is not None and (repaired := fill_terms(block, source)) != block:
+                    blocks[block.height] = repaired
+                    for page_key, packed in _split_into_pages(repaired):
+                        pages[page_key] = block.time_ms.to_bytes(8, "big") + packed
+            unchecked = _remove_heights(self.unchecked_spans, stored.first, last)
+            if heights := [height for height, block in blocks.items() if lacks_terms(block)]:
+                unchecked.append(Span(heights[0], heights[-1]))
+            self._write(pages, self.spans, unchecked)
+            return EntryRange(stored.first, last, tuple(blocks.values()))
 
     def expire_entries(self, cutoff_ms: int) -> bool:
         """Delete some entries from before `cutoff_ms`, and return whether there were any.
@@ -228,11 +263,20 @@ class IdStore:
             oldest, *others = (span for span in self.spans if span.last >= kept_block.height)
             # Readers must see the shorter span before any entry disappears.
             self.spans = [Span(kept_block.height, oldest.last, kept_block.time_ms), *others]
-            self._write(deletions, self.spans)
+            self._write(deletions, self.spans, self.unchecked_spans)
             return True
 
-    def _write(self, pairs: Pairs, spans: list[Span]) -> None:
-        self.rows.write([pairs | {_SPANS_KEY: _SPANS.encode(spans), _IDENTITY_KEY: self._identity}])
+    def _write(self, pairs: Pairs, spans: list[Span], unchecked: list[Span]) -> None:
+        unchecked = _merge_spans(unchecked)
+        while len(unchecked) > UNCHECKED_SPANS_MAX:
+            unchecked[:2] = [Span(unchecked[0].first, unchecked[1].last)]
+        metadata = {
+            _SPANS_KEY: _SPANS.encode(spans),
+            _UNCHECKED_KEY: _SPANS.encode(unchecked),
+            _IDENTITY_KEY: self._identity,
+        }
+        self.rows.write([pairs | metadata])
+        self.unchecked_spans = unchecked
 
 
 def open_id_store(data_folder: Path, keys: Keys, genesis_hash: bytes) -> IdStore | None:
@@ -285,6 +329,12 @@ def _split_into_pages(block: BlockEntries) -> Iterator[tuple[bytes, bytes]]:
     page_bytes = PAGE_ENTRIES * ENTRY.size
     for number, start in enumerate(range(0, len(block.entries), page_bytes)):
         yield _page_key(block.height, number), block.entries[start : start + page_bytes]
+
+
+def _remove_heights(spans: list[Span], first: int, last: int) -> list[Span]:
+    below = [Span(span.first, min(span.last, first - 1)) for span in spans if span.first < first]
+    above = [Span(max(span.first, last + 1), span.last) for span in spans if span.last > last]
+    return below + above
 
 
 def _merge_spans(spans: list[Span]) -> list[Span]:

@@ -8,9 +8,9 @@ from urllib.parse import urlencode
 from yarl import URL
 
 from tallystick.network.wire.errors import Refused
-from tallystick.node.api.cpu_throttle import CpuThrottle
-from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES, Network
+from tallystick.node.api.dependencies import DEPENDENCIES, SCHEDULER, Network
 from tallystick.node.api.routes import ROUTES
+from tallystick.node.runtime.scheduler import Scheduler
 from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.server.http.middleware import PRINCIPAL
 from tests.unit.node.core.controls_network import SHOP, ControlsNetwork
@@ -53,7 +53,7 @@ class ApiCaller:
         parts = SimpleNamespace(
             node=node, network=network, waits=lambda *_: False, confidential=False, id_lookup=None
         )
-        request.app = {DEPENDENCIES: parts, CPU_THROTTLE: CpuThrottle()}
+        request.app = {DEPENDENCIES: parts, SCHEDULER: Scheduler()}
         request.match_info = {
             "account": query.pop("of", self.harness.customer.hex()),
             "id": id_.hex(),

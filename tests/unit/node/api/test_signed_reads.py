@@ -12,11 +12,11 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transfer
 from tallystick.node.api import status_handlers
 from tallystick.node.api.block_feed import LONG_POLLS
-from tallystick.node.api.cpu_throttle import CpuThrottle
-from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES, Network
+from tallystick.node.api.dependencies import DEPENDENCIES, SCHEDULER, Network
 from tallystick.node.api.routes import ROUTES
 from tallystick.node.core.sync import recent_writes
 from tallystick.node.core.sync.recent_writes import RECENT_MS, RecentWrites
+from tallystick.node.runtime.scheduler import Scheduler
 from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.server.http.middleware import PRINCIPAL
 from tests.unit.node.api.api_caller import FakeRequest
@@ -51,7 +51,7 @@ def build_request(network, principal, query="", **path) -> FakeRequest:
         read_signer=SimpleNamespace(sign_statement=lambda statement: SIGNATURE),
     )
     request = FakeRequest({PRINCIPAL: principal})
-    request.app = {DEPENDENCIES: parts, LONG_POLLS: set(), CPU_THROTTLE: CpuThrottle()}
+    request.app = {DEPENDENCIES: parts, LONG_POLLS: set(), SCHEDULER: Scheduler()}
     request.match_info, request.query, request.headers = path, URL(f"/?{query}").query, {}
     return request
 

@@ -1,6 +1,5 @@
 """Validators derive the same feed from recent and stored blocks, and never sign what they lack."""
 
-import asyncio
 from types import SimpleNamespace
 
 import msgspec
@@ -10,7 +9,6 @@ from msgspec.structs import replace
 from tallystick.network.proofs.feed_pages import check_feed_block
 from tallystick.network.proofs.incoming_findings import CreditFindings, RuleResult
 from tallystick.network.wire.errors import Refused
-from tallystick.node.api.cpu_throttle import CpuThrottle
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.sync import feed_builder, feed_index
@@ -60,17 +58,6 @@ def test_cosigner_refuses_range_that_matches_no_feed_page(monkeypatch):
     monkeypatch.setattr(feed_builder, "COSIGNED_OUTCOMES_MAX", 2)
     with pytest.raises(Refused, match="longer than a page"):
         validator.cosign(1, height)
-
-
-async def test_feed_requests_are_served_round_robin_per_bank():
-    throttle, turns = CpuThrottle(), []
-
-    async def take_turn(bank):
-        async with throttle.acquire_for_bank(bank):
-            turns.append(bank)
-
-    await asyncio.gather(*map(take_turn, [ALDER, ALDER, ALDER, BIRCH]))
-    assert turns == [ALDER, BIRCH, ALDER, ALDER]
 
 
 @pytest.mark.parametrize("lost", [{"incoming": b""}, {"findings": ()}])

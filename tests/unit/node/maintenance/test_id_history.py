@@ -38,7 +38,12 @@ from tallystick.node.maintenance.id_history.entries import (
 from tallystick.node.maintenance.id_history.keeper import ENTRY_RANGE, IdKeeper
 from tallystick.node.maintenance.id_history.lookup import IdLookup
 from tallystick.node.maintenance.id_history.peer_queries import PeerQueries
-from tallystick.node.maintenance.id_history.store import IdStore, Span, open_id_store
+from tallystick.node.maintenance.id_history.store import (
+    IdStore,
+    Span,
+    open_id_store,
+)
+from tallystick.node.maintenance.id_history.terms_repair import RETRY_MS_MIN, TermsRepair
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.pruner import prune
 from tallystick.node.storage.key_encryption_key import InMemoryKey
@@ -86,7 +91,7 @@ async def look_up(ledger, store, account):
 
 async def backfill(replicas, ledger, store, archive):
     peers = Mock(collect_responses=AsyncMock())
-    keeper = IdKeeper(ledger, store, peers, lambda: archive, DAY_MS, replicas.keys.verify)
+    keeper = IdKeeper(ledger, store, peers, Mock(), lambda: archive, DAY_MS, replicas.keys.verify)
     while await keeper.run_step(store):
         pass
 
@@ -274,6 +279,72 @@ def test_conclusion_needs_two_current_validators(statements, is_unused, use):
         use,
         is_unused or bool(use),
     )
+
+
+@pytest.mark.parametrize("false_terms", [NO_TERMS, b"x" * 16])
+def test_tally_stays_open_until_enough_validators_give_the_terms(false_terms):
+    tally, decisions = IdTally(IdQuery(ACCOUNT, (ID,), b""), fresh_from_ms=100), []
+    for signer, terms in enumerate([TERMS, false_terms, TERMS]):
+        payload = ID_STATEMENT.encode(replace(USED, uses=((ID, replace(USE, terms=terms)),)))
+        tally.add_response(
+            SignedResponse(payload, replace(SIGNATURE, signer=signer)), Mock(faults=1)
+        )
+        decisions.append(tally.is_decided)
+    assert decisions == [False, False, True]
+    assert tally.build_finding(ID).use == USE
+
+
+def connect_keeper(replicas, terms_by_peer):
+    """Return a keeper whose peers report one use in block 7, each with its own terms."""
+
+    async def collect_responses(_name, _query, accept, *_):
+        for signer, terms in enumerate(terms_by_peer):
+            payload = ENTRY_RANGE.encode(EntryRange(7, 7, (build_block(7, terms=terms),)))
+            if accept(SignedResponse(payload, replace(SIGNATURE, signer=signer))):
+                return
+
+    peers = Mock(collect_responses=collect_responses)
+    return IdKeeper(replicas.get_replica(0).ledger, None, peers, Mock(), Mock(), DAY_MS)
+
+
+async def test_backfill_keeps_asking_while_terms_are_missing(replicas):
+    entries = await connect_keeper(replicas, [NO_TERMS, TERMS, TERMS]).fetch_range(7, 7)
+    assert entries.blocks == (build_block(7),)
+
+
+@pytest.mark.parametrize("is_from_earlier_release", [False, True])
+async def test_stored_blank_is_repaired_once_two_validators_agree(
+    replicas, tmp_path, is_from_earlier_release
+):
+    intact = build_block(2, id_=bytes(32))
+    with closing(IdStore(tmp_path, [KEY], b"genesis")) as store:
+        store.add_range(EntryRange(1, 9, (intact, build_block(7, terms=NO_TERMS))))
+        if is_from_earlier_release:
+            store.rows.write([{b"m/unchecked": None}])
+    with closing(IdStore(tmp_path, [KEY], b"genesis")) as store:
+        terms_by_peer = [b"x" * 16, TERMS]
+        repair = TermsRepair(store, connect_keeper(replicas, terms_by_peer).fetch_range)
+        assert [await repair.run_step(now_ms) for now_ms in (0, RETRY_MS_MIN - 1)] == [True, False]
+        assert store.find_use(ACCOUNT + ID).lacks_terms
+        terms_by_peer.append(TERMS)
+        assert await repair.run_step(RETRY_MS_MIN)
+    with closing(IdStore(tmp_path, [KEY], b"genesis")) as store:
+        assert store.read_range(1, 9).blocks == (intact, build_block(7))
+        assert store.unchecked_spans == []
+
+
+def test_repair_changes_only_missing_terms_of_the_same_outcome(store):
+    stored = EntryRange(1, 9, (build_block(2), build_block(7, terms=NO_TERMS)))
+    store.add_range(stored)
+    store.check_terms(1, 9, [build_block(2, terms=b"x" * 16), build_block(7, digest=b"2")])
+    assert (store.read_range(1, 9), store.unchecked_spans) == (stored, [Span(7, 7)])
+
+
+def test_oldest_unchecked_spans_are_joined_beyond_the_limit(store, monkeypatch):
+    monkeypatch.setattr("tallystick.node.maintenance.id_history.store.UNCHECKED_SPANS_MAX", 2)
+    for height in (1, 3, 5):
+        store.add_range(EntryRange(height, height, (build_block(height, terms=NO_TERMS),)))
+    assert store.unchecked_spans == [Span(1, 3), Span(5, 5)]
 
 
 def test_terms_hash_is_stable(replicas):

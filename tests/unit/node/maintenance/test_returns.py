@@ -1,6 +1,5 @@
 """A validator's search for the returns of a payment, before and after pruning."""
 
-import itertools
 from contextlib import closing
 from unittest.mock import AsyncMock, Mock
 
@@ -87,9 +86,9 @@ async def test_only_the_payee_learns_of_a_later_attempt_also_after_pruning(
     assert (await ask(build_lookup(pruned), query)).missing == "ids"
 
 
-async def test_searches_leave_four_fifths_of_the_event_loop_free(cluster, query, monkeypatch):
-    lookup, sleep = build_lookup(cluster.get_replica(0).ledger), AsyncMock()
-    monkeypatch.setattr(returns, "time", Mock(thread_time=itertools.count().__next__))  # 1 s a step
-    monkeypatch.setattr(returns, "asyncio", Mock(sleep=sleep))
-    assert await ask(lookup, query) == ReturnStatement(0, 0)
-    assert {call.args for call in sleep.await_args_list} == {(4,)}
+async def test_search_takes_a_turn_for_each_group_of_accounts(cluster, query, monkeypatch):
+    participant = Mock(**{"decode.return_value.next_serial": 5 * returns.ACCOUNTS_PER_STEP})
+    monkeypatch.setattr(returns, "PARTICIPANT", participant)
+    monkeypatch.setattr(returns, "end_step", end_step := AsyncMock())
+    assert await ask(build_lookup(cluster.get_replica(0).ledger), query) == ReturnStatement(0, 0)
+    assert end_step.await_count == 1 + 5
