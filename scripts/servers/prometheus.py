@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from localnet.errors import ScriptError
 from localnet.network import http_get
-from localnet.waiting import wait_until
+from localnet.waiting import TIMEOUT_S, wait_until
 from servers.server_folder import ServerDirectory, install_packages
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.alerts.config_folder import (
@@ -50,7 +50,9 @@ class MonitoringServers:
         """
         return list(_get_json(self.port + 1, "/api/v2/alerts"))
 
-    def wait_for_alert(self, name: str, seconds: float = 60.0, **labels: str) -> dict[str, Any]:
+    def wait_for_alert(
+        self, name: str, seconds: float = TIMEOUT_S, **labels: str
+    ) -> dict[str, Any]:
         """Wait until Alertmanager has an alert with this name and these labels, and return it.
         Raise `ScriptError` on timeout.
         """

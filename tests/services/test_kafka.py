@@ -164,9 +164,7 @@ def test_relays_authenticate_over_tls_and_only_one_runs(
     )
     books.index_blocks()
     relays = [relay(settings), relay(settings)]
-    wait_until(
-        lambda: any(process.poll() is not None for process in relays), "both relays run", 120.0
-    )
+    wait_until(lambda: any(process.poll() is not None for process in relays), "both relays run")
     assert [process.poll() for process in relays if process.poll() is not None] == [70]
     assert relay(settings, "--once").wait() == 0
     assert len(asyncio.run(broker.read_events("secured"))) == len(books.read_events())

@@ -192,7 +192,7 @@ async def test_network_and_known_tokens_survive_issuer_outage(
     assert await keycloak_network.can_read_account(app)
     silence_metric = f'tallystick_issuer_silent_seconds{{issuer="{BANK}"}}'
     wait_until(
-        lambda: network.fetch_metrics(name)[silence_metric] > 0, "nobody notices the silence", 30.0
+        lambda: network.fetch_metrics(name)[silence_metric] > 0, "nobody notices the silence"
     )
     height = network.status(name)["height"]
     wait_until(lambda: network.status(name)["height"] > height, "no blocks any more")

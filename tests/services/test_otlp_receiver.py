@@ -52,7 +52,6 @@ def test_collector_receiver_accepts_a_token_and_compressed_spans(monkeypatch, tm
                 wait_until(
                     lambda: b"tallystick-gateway" in read_screen() and b"settlement" in screen,
                     "the viewer does not show the spans",
-                    60,
                 )
         finally:
             viewer.kill()

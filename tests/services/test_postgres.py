@@ -31,13 +31,9 @@ def test_replica_receives_primary_writes(
         "create table words (word text); insert into words values ('paid')", "books"
     )
     wait_until(
-        lambda: replica.execute_sql("select to_regclass('words')", "books"),
-        "the replica lags",
-        20.0,
+        lambda: replica.execute_sql("select to_regclass('words')", "books"), "the replica lags"
     )
-    wait_until(
-        lambda: replica.execute_sql("select word from words", "books") == "paid", "no row", 20.0
-    )
+    wait_until(lambda: replica.execute_sql("select word from words", "books") == "paid", "no row")
 
 
 def test_restarted_server_keeps_its_data(

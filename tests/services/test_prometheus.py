@@ -41,9 +41,7 @@ class NotificationRecorder:
         ]
 
     def wait(self, alarm: str, **labels: str) -> dict[str, Any]:
-        wait_until(
-            lambda: self.find_notifications(alarm, **labels), f"nobody tells of {alarm}", 120.0
-        )
+        wait_until(lambda: self.find_notifications(alarm, **labels), f"nobody tells of {alarm}")
         return self.find_notifications(alarm, **labels)[0]
 
 
@@ -140,7 +138,6 @@ def test_unusable_configuration_raises_alert(monitored_network: MonitoredNetwork
     wait_until(
         lambda: not monitored_network.monitoring.query("tallystick_configuration_usable == 0"),
         "no end",
-        20.0,
     )
 
 

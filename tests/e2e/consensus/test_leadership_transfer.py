@@ -97,6 +97,7 @@ async def test_leader_transfers_leadership_before_graceful_stop(
     assert await asyncio.to_thread(wait_for_leader, network) != old_leader
 
 
+@pytest.mark.allow_lag
 async def test_confirmed_read_sees_latest_settled_payment(
     network: RunningNetwork,
 ) -> None:

@@ -32,13 +32,20 @@ from tests.e2e.gateway.stepped_gateway import (
     run_gateway,
 )
 from tests.unit.network.iso20022.samples import DAY, sample_document
+from tests.virtual_clock import VirtualClock, virtual_clock
+
+__all__ = ["virtual_clock"]
 
 RECALL, STATUS, RETURN = "camt.056.001.08", "pacs.028.001.03", "pacs.004.001.09"
 HOUR_MS = 3_600_000
+LEAD_MS = 45_000
+"""How far ahead the tests set a deadline, to which they later advance the clock."""
 
 
 @pytest.fixture(scope="module")
-def level_5(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+def level_5(
+    tmp_path_factory: pytest.TempPathFactory, virtual_clock: VirtualClock
+) -> Iterator[RunningNetwork]:
     """A network on which bank-a has no euros between tests."""
     folder = tmp_path_factory.mktemp("queues") / "network"
     parameters = Parameters(window_ms=1_000, idle_block_ms=500)
@@ -169,12 +176,13 @@ async def test_recall_racing_with_settlement_is_rejected(net, gateway_dir, uetr,
         assert await gateway.answers(build_message(uetr, RECALL)) == ["ACSC", "RJCR NARR"]
 
 
-async def test_queued_payment_expires_at_reject_time(net, gateway_dir, backup, uetr):
+async def test_queued_payment_expires_at_reject_time(net, virtual_clock, gateway_dir, backup, uetr):
     async with run_gateway(gateway_dir) as gateway:
-        order = with_settlement_time(
-            build_message(uetr), "RjctTm", datetime.now(UTC) + timedelta(seconds=8)
-        )
+        deadline_ms = unix_ms() + LEAD_MS
+        reject_time = datetime.fromtimestamp(deadline_ms / 1_000, UTC)
+        order = with_settlement_time(build_message(uetr), "RjctTm", reject_time)
         assert await gateway.answers(order) == ["PDNG"]
+        virtual_clock.advance_to(deadline_ms)
         await wait_for_final_transaction(net, uetr)
         assert await gateway.process_messages() == ["RJCT AM04"]
         assert "still queued at its deadline" in gateway.responses[0]
@@ -264,8 +272,8 @@ async def test_controls_give_generic_reasons_and_allow_marker_transactions(net, 
         assert await gateway.answers(*order_and_recall) == ["CNCL", "RJCT DS02"]
 
 
-async def test_customer_cutoff_and_day_close_reject_payments(net, gateway_dir, uetr):
-    customer, close_ms = str(uuid.uuid4()), unix_ms() + 12_000
+async def test_customer_cutoff_and_day_close_reject_payments(net, virtual_clock, gateway_dir, uetr):
+    customer, close_ms = str(uuid.uuid4()), unix_ms() + LEAD_MS
     today = datetime.now(UTC).date()
     day = BusinessDay(
         date_to_number(today), close_ms - 2 * HOUR_MS, close_ms - HOUR_MS, close_ms, close_ms
@@ -287,6 +295,7 @@ async def test_customer_cutoff_and_day_close_reject_payments(net, gateway_dir, u
         assert dollar.findtext(".//{*}SysDt/{*}Dt") == today.isoformat()
         assert len(dollar.findall(".//{*}Evt")) == 4
         assert krone.findtext(".//{*}Err/{*}Prtry") == "AM03"
+        virtual_clock.advance_to(close_ms)
         await wait_for_final_transaction(net, uetr, "pacs.009")
         assert await gateway.process_messages() == ["RJCT ED05"]
         next_date = today + timedelta(days=1)

@@ -60,7 +60,6 @@ async def test_trace_and_metrics_cover_settled_refused_and_held_payments(hub):
 
     async with run_gateway(local.folder, may_wait=True) as driver:
         assert await driver.answers(*messages) == ["ACSC", "PDNG", "RJCT RC04"]
-        await asyncio.to_thread(network.fund, network.account("bank-c"), "0.01", "EUR")  # indexed
         assert await trace(" tx-4711 ") == [RECEIVED, "Settled", REPORTED, None]
         assert await trace(held) == [RECEIVED, "Reached the ledger", "a final status"]
         assert await trace(refused) == [RECEIVED, REPORTED, None]
