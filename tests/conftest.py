@@ -106,8 +106,15 @@ def avoid_repeated_work() -> Iterator[None]:
         yield
 
 
+@pytest.fixture(scope="session", autouse=True)
+def customize_child_processes() -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONPATH", str(ROOT / "tests/child_startup"), prepend=os.pathsep)
+        yield
+
+
 @pytest.fixture(scope="session")
-def fork_server() -> Iterator[ForkServer]:
+def fork_server(customize_child_processes: None) -> Iterator[ForkServer]:
     server = ForkServer()
     yield server
     server.close()
