@@ -14,7 +14,7 @@ from tallystick.network.iso20022.xml_element import Amount, Element
 
 _COUNT_PATTERN: Final = re.compile(rb"<NbOfTxs>\d+</NbOfTxs>")
 _CONTROL_SUM_PATTERN: Final = re.compile(rb"<CtrlSum>[\d.]+</CtrlSum>")
-_TOTAL_PATTERN: Final = re.compile(rb"(?<=<TtlIntrBkSttlmAmt )[^<]*")
+_TOTAL_PATTERN: Final = re.compile(rb"<TtlIntrBkSttlmAmt [^<]*</TtlIntrBkSttlmAmt>")
 _CLOSING_TAGS: Final = b"</PmtInf></CstmrCdtTrfInitn></Document>"
 
 SPLIT_GROUPS: Final = ("Batch", "Order", "CustomerPayment")
@@ -78,13 +78,21 @@ class OrderSplitter:
         return orders
 
 
-def _rewrite_totals(head: bytes, amount: Amount) -> bytes:
-    """Return a pacs.008's header XML as it would be if one of its payments were sent alone."""
+def format_totals(amount: Amount) -> tuple[bytes, bytes]:
+    """Return the canonical `CtrlSum` and `TtlIntrBkSttlmAmt` of a pacs.008 with one payment."""
     text = amounts.format_canonical_amount(amount)
     control_sum = text.rstrip("0").rstrip(".") if "." in text else text
+    return (
+        f"<CtrlSum>{control_sum}</CtrlSum>".encode(),
+        f'<TtlIntrBkSttlmAmt Ccy="{amount.currency}">{text}</TtlIntrBkSttlmAmt>'.encode(),
+    )
+
+
+def _rewrite_totals(head: bytes, amount: Amount) -> bytes:
+    """Return a pacs.008's header XML as it would be if one of its payments were sent alone."""
+    control_sum, total = format_totals(amount)
     head = _COUNT_PATTERN.sub(b"<NbOfTxs>1</NbOfTxs>", head)
-    head = _CONTROL_SUM_PATTERN.sub(f"<CtrlSum>{control_sum}</CtrlSum>".encode(), head)
-    return _TOTAL_PATTERN.sub(f'Ccy="{amount.currency}">{text}'.encode(), head)
+    return _TOTAL_PATTERN.sub(total, _CONTROL_SUM_PATTERN.sub(control_sum, head))
 
 
 def _rewrite_for_single_order(head: bytes) -> bytes:

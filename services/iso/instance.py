@@ -37,6 +37,7 @@ from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.peer_backlog import PeerBacklog
 from tallystick.services.iso.payment.pending_watch import PendingWatch
 from tallystick.services.iso.reports.notifications import Notifier
+from tallystick.services.iso.status.comparison import get_id_status
 from tallystick.services.iso.store import message_store, store_ownership
 from tallystick.services.iso.store.message_index import MessageIndexer
 from tallystick.services.iso.worker import GatewayWorker
@@ -165,8 +166,8 @@ async def bind_store(config: IsoConfig, books: Books, wallet: Wallet) -> int:
         # A backup from before a change of account shows payments as open that have ended since.
         keys = await database.read(message_store.open_keys, PAYMENT_CONTENT_TYPES)
         check = DuplicateCheck(wallet, books)
-        used = await check.find_earlier_transactions(keys, stored_identity.account)
-        decided_keys = [key for key, earlier in used.items() if earlier.verdict.is_final]
+        lookups = await check.look_up(keys, stored_identity.account)
+        decided_keys = [key for key, lookup in lookups.items() if get_id_status(lookup).is_final]
     holder = sha256(location).digest()
     await database.write_durably(
         store_ownership.acquire, identity, other_root_accounts, holder, unix_ms(), decided_keys

@@ -306,7 +306,9 @@ def _build_worker(
     inquiries: InquiryHandler,
 ) -> GatewayWorker:
     ledger, paying = inquiries.ledger, inquiries.finder.processor
-    attempts = PaymentAttempts(ledger.before, ledger.refusals, database, vault, paying.statuses)
+    attempts = PaymentAttempts(
+        ledger.before, ledger.refusals, database, vault, paying.statuses, ledger.transactions
+    )
     shared_account = ledger.wallet.account if _is_shared(database) else None
     parts = WorkerDependencies(
         database, vault, paying, attempts, responses, inquiries, unix_ms, shared_account

@@ -13,11 +13,8 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.database.tables.gateway import GATEWAY
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, MessageAcknowledgement
-from tallystick.services.iso.messages.payment_status import (
-    encode_refusal_note,
-    gateway_rejection_status,
-)
 from tallystick.services.iso.reports.message_source import GatewayMessages
+from tallystick.services.iso.status.markers import Refusal
 from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.iso.store.stored_messages import encrypt_messages
 from tests.books.ledgers import ALDER, BIRCH
@@ -83,7 +80,7 @@ def build_gateway_ledger() -> QueueScenario:
         return network.make_transfer(alder, alder, 1, "CHF", id_, payload_root=note)
 
     def make_rejection_marker(id_: bytes | None, code: str) -> bytes:
-        return make_marker(id_, encode_refusal_note(gateway_rejection_status(code, "")))
+        return make_marker(id_, Refusal(id_, code).note)
 
     network.seal(network.make_issue(alder, MILLION // 10), network.make_issue(birch, MILLION))
     network.seal(

@@ -3,7 +3,8 @@
 After a restore, the message can have another `MsgId`, `CreDtTm` or settlement date. The receiver
 must keep its copy, because a signed payment may commit to it. Its rejection therefore names that
 copy's values, and the sender repeats the message with them. The values are in the rejection's text,
-so that earlier releases can still decode the response.
+so that earlier releases can still decode the response. Those texts are therefore part of the
+protocol (see the wire formats), and only this module reads them.
 """
 
 import re
@@ -12,12 +13,11 @@ from typing import Final, NamedTuple
 from msgspec import structs
 
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice
-from tallystick.services.iso.interbank.reply_kinds import (
-    ALREADY_PAID,
-)
 from tallystick.services.iso.store.interbank_store import Row, State
 
-CONFLICTING_MESSAGE: Final = "a different message was already accepted for this payment"
+_CONFLICTING_MESSAGE: Final = "a different message was already accepted for this payment"
+_ALREADY_PAID: Final = "this payment has already been made"
+"""Starts a rejection whose values may only confirm the message of an existing payment."""
 _HEADER: Final = re.compile(r"<GrpHdr><MsgId>([^<]*)</MsgId><CreDtTm>([^<]*)</CreDtTm>")
 _DATE: Final = re.compile(r"(?<=<IntrBkSttlmDt>)[^<]*")
 _TEXT: Final = 'the accepted copy has CreDtTm "{1}", IntrBkSttlmDt "{2}" and MsgId "{0}"'
@@ -34,7 +34,7 @@ class CopyFields(NamedTuple):
     date: str
 
     def describe(self) -> str:
-        """Return the text that `parse_copy_fields` reads."""
+        """Return the text that `parse_conflict` reads."""
         return _TEXT.format(*self)
 
     def apply(self, document: bytes) -> bytes:
@@ -51,10 +51,21 @@ def extract_copy_fields(document: bytes) -> CopyFields:
     return CopyFields(message_id, created, date[0] if date else "")
 
 
-def parse_copy_fields(text: str) -> CopyFields | None:
-    """Return the values that a rejection names, if any."""
+class Conflict(NamedTuple):
+    """What the payee's bank says about the other message that it has for a payment id."""
+
+    is_paid: bool
+    fields: CopyFields | None
+    """The values of that message, if it differs in nothing else."""
+
+
+def parse_conflict(text: str) -> Conflict | None:
+    """Decode the result of `describe_conflict`. Return None for any other rejection."""
+    if not text.startswith((_CONFLICTING_MESSAGE, _ALREADY_PAID)):
+        return None
     match = _TEXT_PATTERN.search(text)
-    return CopyFields(**match.groupdict()) if match else None
+    fields = CopyFields(**match.groupdict()) if match else None
+    return Conflict(text.startswith(_ALREADY_PAID), fields)
 
 
 def is_same_message(first: AnnouncedPayment | Notice, second: AnnouncedPayment | Notice) -> bool:
@@ -68,9 +79,10 @@ def describe_conflict(
     row: Row, first: AnnouncedPayment | Notice | None, second: AnnouncedPayment | Notice
 ) -> str:
     """Explain a conflict, with what the sender needs to rebuild the first copy."""
+    is_paid = isinstance(second, AnnouncedPayment) and row.state is not State.PENDING
+    text = _ALREADY_PAID if is_paid else _CONFLICTING_MESSAGE
     if isinstance(first, AnnouncedPayment):
         fields = extract_copy_fields(first.document)
         if is_same_message(first, structs.replace(second, document=fields.apply(second.document))):
-            text = CONFLICTING_MESSAGE if row.state is State.PENDING else ALREADY_PAID
             return f"{text}; {fields.describe()}"
-    return CONFLICTING_MESSAGE
+    return text

@@ -35,8 +35,9 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.first_copy import (
+    Conflict,
     extract_copy_fields,
-    parse_copy_fields,
+    parse_conflict,
 )
 from tallystick.services.iso.delivery.local_identity import LocalGateway
 from tallystick.services.iso.delivery.peer_client import GatewayClient, GatewayUnavailable
@@ -56,12 +57,10 @@ from tallystick.services.iso.interbank.envelope import (
     is_valid_acknowledgement,
 )
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
-from tallystick.services.iso.interbank.reply_kinds import (
-    ReplyKind,
-    decode_reply_kind,
-)
+from tallystick.services.iso.interbank.reply_kinds import ReplyKind, decode_reply_kind
 from tallystick.services.iso.interbank.trace_header import build_trace_headers
 from tallystick.services.iso.interbank.travel_rule import find_missing_fields
+from tallystick.services.iso.messages.header_totals import list_equivalent_messages
 from tallystick.services.iso.messages.instant_terms import is_instant
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, NewMessage, Row, Side, State
@@ -181,6 +180,7 @@ class InterbankSender:
             item.payment: (_require_content(item.message), item.people) for item in payments
         }
         results |= await self._send_in_batches(bank, sendable, contents)
+        payments = await self._try_other_totals(bank, payments, contents, results)
         if copies := [
             copy
             for payment in payments
@@ -193,6 +193,29 @@ class InterbankSender:
             ids = [item.payment for item in reduced]
             results.update(zip(ids, await self.send_payments(bank, reduced), strict=True))
         return [results[payment.payment] for payment in payments]
+
+    async def _try_other_totals(
+        self,
+        bank: int,
+        payments: Sequence[OutboundPayment],
+        contents: SentContents,
+        results: SendResults,
+    ) -> list[OutboundPayment]:
+        """Send conflicting messages with other header totals, until the bank recognizes one.
+
+        Updates `results`, and returns each payment in the form that was sent last.
+        """
+        sent = {item.payment: item for item in payments}
+        untried = {
+            id_: list_equivalent_messages(item.message)[1:]
+            for id_, item in sent.items()
+            if _is_unrecognized(results[id_]) and not item.has_derived_date  # no hub wrote that
+        }
+        while ids := [id_ for id_ in untried if untried[id_] and _is_unrecognized(results[id_])]:
+            sent |= {id_: replace(sent[id_], message=untried[id_].pop(0)) for id_ in ids}
+            announced = [_to_announced_payment(sent[id_]) for id_ in ids]
+            results |= await self._send_in_batches(bank, announced, contents)
+        return [sent[item.payment] for item in payments]
 
     async def tell(
         self, bank: int, notices: Sequence[OutboundNotice]
@@ -402,14 +425,23 @@ def _to_announced_payment(payment: OutboundPayment) -> AnnouncedPayment:
     )
 
 
+def _get_conflict(result: Row | DeliveryFailure) -> Conflict | None:
+    return parse_conflict(result.message) if isinstance(result, DeliveryFailure) else None
+
+
+def _is_unrecognized(result: Row | DeliveryFailure) -> bool:
+    conflict = _get_conflict(result)
+    return conflict is not None and conflict.fields is None
+
+
 def _rebuild_first_copy(
     payment: OutboundPayment, result: Row | DeliveryFailure
 ) -> AnnouncedPayment | None:
     """Return the copy of a message that the other bank says it has accepted (`first_copy`)."""
-    if not isinstance(result, DeliveryFailure):
+    conflict = _get_conflict(result)
+    if conflict is None or (fields := conflict.fields) is None:
         return None
-    fields = parse_copy_fields(result.message)
-    if fields is None or (result.kind is ReplyKind.ALREADY_PAID and not payment.is_on_ledger):
+    if conflict.is_paid and not payment.is_on_ledger:
         return None
     announced = _to_announced_payment(payment)
     own_date = extract_copy_fields(announced.document).date

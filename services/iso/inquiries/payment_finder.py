@@ -30,27 +30,24 @@ from tallystick.services.iso.messages.message_ids import (
     derive_message_key,
     is_payment_message,
 )
-from tallystick.services.iso.messages.payment_status import (
-    DUPLICATE_UETR,
-    PENDING,
-    RECALLED,
-    REJECTED,
-    Verdict,
-)
+from tallystick.services.iso.messages.payment_status import PENDING, RECALLED, REJECTED, Verdict
 from tallystick.services.iso.messages.transaction_ids import (
     derive_transaction_uetr,
     get_ledger_uetr,
 )
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
-from tallystick.services.iso.payment.fingerprints import load_fingerprints, match_settled_payment
 from tallystick.services.iso.payment.payment_attempts import needs_attempt_assignment
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
-from tallystick.services.iso.payment.transaction_claims import (
-    ORIGINAL_LOST,
+from tallystick.services.iso.status.claims import Standing, classify_claim
+from tallystick.services.iso.status.comparison import (
     REUSED_TRANSACTION_ID,
-    Claim,
-    build_claim,
+    defers_to_id,
+    find_inquiry_status,
+    get_id_status,
 )
+from tallystick.services.iso.status.lookups import Unused
+from tallystick.services.iso.status.markers import Claim
+from tallystick.services.iso.status.next_step import ORIGINAL_LOST
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.store_ownership import owner
 from tallystick.services.personal_data.vault import Vault
@@ -115,16 +112,16 @@ class PaymentFinder:
         uetr, derived_uetr = get_ledger_uetr(original), derive_transaction_uetr(original)
         payment = await self._find_by_uetr(original, uetr)
         claims = self.processor.transaction_claims
-        own: Claim | None = None
+        message: Message | None = None
         claim: Claim | Verdict | None = None
         if payment and payment.row:
             (message,) = await self.decrypt_messages([payment.row])
             if message is None or payment.row.signed:
                 return payment
-            own, derived_uetr = build_claim(message), derive_transaction_uetr(message.content)
+            derived_uetr = derive_transaction_uetr(message.content)
             claim = (await claims.claim([(payment.row, message)])).get(payment.row.number)
         elif derived_uetr and not (payment and payment.verdict.is_final):
-            claim = await claims.find_claim(derived_uetr)
+            claim = (await claims.find_claims([derived_uetr]))[derived_uetr]
             if claim is None and payment is None:  # a payment in a declared form has no claim
                 if uetr != derived_uetr and {"txid", ""}.intersection(claims.forms.history):
                     return await self._find_by_uetr(original, derived_uetr)
@@ -132,20 +129,21 @@ class PaymentFinder:
                     return FoundPayment(b"", _UETR_NEEDED, None, "RJCR")
         if isinstance(claim, Verdict):
             return FoundPayment(b"", _OUTCOME_UNKNOWN, None, "PDCR")
-        if claim is None or claim == own or derived_uetr not in (uetr, claim.uetr):
+        standing = message and classify_claim(claim, message)
+        if claim is None or standing is Standing.OWNER or derived_uetr not in (uetr, claim.uetr):
             return payment
         if claim.uetr != derived_uetr:  # later payments with other UETRs may share the TxId
             text = f"This TxId was first used with the UETR {claim.uetr}. Give the payment's UETR."
             return FoundPayment(b"", Verdict(PENDING, None, text), None, "RJCR")
         if uetr != claim.uetr:
-            if own and own.content_hash != claim.content_hash:
+            if standing in (Standing.REUSED, Standing.POSSIBLE_COPY):
                 verdict = REUSED_TRANSACTION_ID if claim.content_hash else ORIGINAL_LOST
                 return FoundPayment(b"", verdict, None, "RJCR")
             return await self._find_by_uetr(original, claim.uetr)
-        if payment and own:  # after a restore, a different message may have the payment's key
-            used = await self.duplicate_check.find_earlier_transactions([payment.key])
-            if payment.key in used:
-                return FoundPayment(payment.key, used[payment.key].verdict, None)
+        if payment and message:  # after a restore, a different message may have the payment's key
+            lookup = (await self.duplicate_check.look_up([payment.key]))[payment.key]
+            if not isinstance(lookup, Unused):
+                return FoundPayment(payment.key, get_id_status(lookup), None)
         return payment
 
     async def _find_by_uetr(self, original: Original, uetr: str) -> FoundPayment | None:
@@ -218,33 +216,35 @@ class PaymentFinder:
         latest: dict[bytes, FoundPayment] = {}
         ids = [derive_payment_id(name, uetr) for name in MESSAGE_TYPES]
         while ids:
-            used = await self.duplicate_check.find_earlier_transactions(
-                [id_ for id_ in ids if id_ not in rows]
-            )
+            lookups = await self.duplicate_check.look_up([id_ for id_ in ids if id_ not in rows])
             next_ids = []
             for id_ in ids:
-                verdict = await self._load_stored_status(rows[id_]) if id_ in rows else None
-                verdict = used[id_].verdict if id_ in used else verdict
-                if verdict is not None:
-                    latest[derive_attempt_id(id_, 1)] = FoundPayment(id_, verdict, rows.get(id_))
+                payment = None
+                if id_ in rows:
+                    payment = await self._load_stored_payment(rows[id_])
+                elif not isinstance(lookups[id_], Unused):
+                    payment = FoundPayment(id_, get_id_status(lookups[id_]), None)
+                if payment is not None:
+                    latest[derive_attempt_id(id_, 1)] = payment
                 next_id = next_attempt_id(id_)
-                if next_id and (next_id in rows or (verdict and verdict.allows_later_attempt)):
+                if next_id and (
+                    next_id in rows or (payment and payment.verdict.allows_later_attempt)
+                ):
                     next_ids.append(next_id)
             ids = next_ids
         return latest
 
-    async def _load_stored_status(self, row: message_store.MessageRow) -> Verdict:
-        """Return the ledger's status of a stored payment, with its original explanation."""
+    async def _load_stored_payment(self, row: message_store.MessageRow) -> FoundPayment:
+        """Return a stored payment with the ledger's status and its original explanation."""
         if row.state is State.ENDED and (statuses := await self.stored_statuses.check([row])):
-            ((_, message), verdict, _) = statuses[0]
-            if verdict.reason == DUPLICATE_UETR:  # it may have taken the key of a lost message
-                used = await self.duplicate_check.find_earlier_transactions([row.key])
-                use = (await load_fingerprints(self.duplicate_check, used)).get(row.key)
-                is_same = match_settled_payment(self.vault, message, use)
-                if use and (use.is_unknown or is_same is False):
-                    return use.verdict
-            return verdict
-        return await self.current_status(row)
+            verdict = statuses[0].verdict
+        else:
+            verdict = await self.current_status(row)
+        if defers_to_id(verdict):  # it may have taken the key of a lost message
+            lookup = (await self.duplicate_check.look_up([row.key]))[row.key]
+            if status := find_inquiry_status(verdict, lookup):
+                return FoundPayment(row.key, status, None)
+        return FoundPayment(row.key, verdict, row)
 
     async def _has_unassigned_message(self, first_id: bytes) -> bool:
         """Return whether an unanswered message may become another attempt of this payment."""

@@ -74,6 +74,7 @@ from tallystick.services.iso.payment.payment_lookup import (
 from tallystick.services.iso.payment.payment_processor import Ledger
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.report_requests import generate_requested_reports
+from tallystick.services.iso.status.comparison import get_id_status
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import Key, Side, existing_keys
 from tallystick.services.personal_data.vault import Vault
@@ -374,7 +375,7 @@ class InquiryHandler:
         After a missed value date, the next attempt is cancelled too, because it may be on its way.
         """
         await self.ledger.approvals.withdraw(key)
-        earlier = await self.ledger.refusals.cancel(key)
+        outcome = get_id_status(await self.ledger.refusals.cancel(key))
         row = payment.row
         if row is not None and row.key == key:
             database = self.reporter.books.database  # have the worker answer it immediately
@@ -384,12 +385,12 @@ class InquiryHandler:
         status = None
         if row is not None and row.key == key and not payment.verdict.is_final:
             status = await self.finder.current_status(row)  # a former id may have settled
-        if earlier.verdict.has_missed_date and (next_id := next_attempt_id(key)):
+        if outcome.has_missed_date and (next_id := next_attempt_id(key)):
             last_id, verdict = await self._cancel_by_id(next_id, payment)
             if status is not None and status.is_waiting and verdict.status == REJECTED:
                 return key, status  # screening withholds the rejection of this attempt
             return last_id, verdict
-        return key, earlier.verdict if status is None else status
+        return key, outcome if status is None else status
 
     async def _needs_cover_payment(self, row: message_store.MessageRow | None) -> bool:
         """Return whether a stored payment is a pacs.008 that a covering pacs.009 settles."""

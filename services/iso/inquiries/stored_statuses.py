@@ -30,11 +30,18 @@ from tallystick.services.iso.messages.payment_status import (
     REJECTED,
     Verdict,
 )
-from tallystick.services.iso.payment.duplicate_check import EarlierTransaction
-from tallystick.services.iso.payment.fingerprints import load_fingerprints, match_settled_payment
-from tallystick.services.iso.payment.payment_attempts import REUSED_UETR
+from tallystick.services.iso.payment.ledger_status import Candidate
 from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
+from tallystick.services.iso.payment.step_plan import plan_steps
+from tallystick.services.iso.status.comparison import Evidence, Match, Rival, compare_message
+from tallystick.services.iso.status.lookups import (
+    Lookup,
+    MarkerUse,
+    Unknown,
+    Unused,
+    is_settled_payment,
+)
 from tallystick.services.iso.store.message_store import MessageRow, decrypt_intact_rows
 from tallystick.services.personal_data.vault import Vault
 
@@ -109,63 +116,83 @@ class StoredStatuses:
     async def _fetch_statuses(
         self, payments: Sequence[PaymentWithRow], stored: StatusesByMessage
     ) -> StatusesByMessage:
-        # AM05 compares two messages. It does not say that the payment has failed.
-        verdicts = {
-            row.number: REUSED_UETR
-            for row, message in payments
-            if row.key not in list_message_keys(message)
-            or (row.number in stored and stored[row.number].reason == DUPLICATE_UETR)
-        }
-        for row, message in payments:  # after a restore, another message may have taken its key
-            if row.number in verdicts and stored.get(row.number, REUSED_UETR).status != REJECTED:
-                ids = list_message_keys(message)
-                used = await self.ledger.before.find_earlier_transactions(ids)
-                for use in (await load_fingerprints(self.ledger.before, used)).values():
-                    if match_settled_payment(self.vault, message, use):
-                        verdicts[row.number] = use.verdict
-                        break
-                else:
-                    verdicts[row.number] = LEDGER_UNAVAILABLE
-        payments = [payment for payment in payments if payment[0].number not in verdicts]
-        used = await self._find_transactions(payments, stored)
-        differing, unsigned = [], []
+        verdicts: StatusesByMessage = {}
+        holders = []
         for row, message in payments:
-            earlier, reported = used.get(row.key), stored.get(row.number)
-            if earlier is None:
+            reported = stored.get(row.number)
+            if reported and reported.reason == DUPLICATE_UETR:
+                verdicts[row.number] = reported  # it compares two messages, and cannot change
+            elif row.key in list_message_keys(message):
+                holders.append((row, message))
+            else:
+                verdicts[row.number] = await self._fetch_displaced_status(row, message, reported)
+        lookups = await self._look_up(holders, stored)
+        differing, unsigned = [], []
+        for row, message in holders:
+            lookup, reported = lookups[row.key], stored.get(row.number)
+            match, verdict = compare_message(Evidence(lookup, reported=reported))
+            if isinstance(lookup, Unused):
                 verdicts[row.number] = NOT_CONFIRMED
-                unsigned += [] if row.signed else [(row, message)]
-            elif reported and reported.status == earlier.remembered_status:
-                verdicts[row.number] = reported
-            elif earlier.is_unknown:
+                if not row.signed:
+                    unsigned.append((row, message))
+            elif match is Match.SAME and reported and reported.status == verdict.status:
+                verdicts[row.number] = verdict
+            elif isinstance(lookup, Unknown):
                 verdicts[row.number] = LEDGER_UNAVAILABLE
-            elif reported and reported.status == earlier.verdict.status:
-                verdicts[row.number] = earlier.verdict
             else:
                 differing.append((row, message))
+                if isinstance(lookup, MarkerUse) and not row.signed:
+                    unsigned.append((row, message))
+        verdicts |= await self.processor.resolve_used_id_statuses(differing, lookups)
         # A copy that adds or drops the UETR has the status of its original.
-        for number, verdict in (await self.ledger.transactions.find_stopped(unsigned)).items():
+        claims = await self.ledger.transactions.claim(unsigned)
+        facts = await self.processor.statuses.gather_facts(unsigned, lookups, claims, stored)
+        claimed = [item for item in unsigned if not facts[item[0].number].is_free_of_claims]
+        for number, verdict in plan_steps(claimed, facts).answers.items():
             verdicts[number] = verdict if verdict.is_final else LEDGER_UNAVAILABLE
-        return verdicts | await self.processor.resolve_used_id_statuses(differing, used)
+        return verdicts
 
-    async def _find_transactions(
+    async def _fetch_displaced_status(
+        self, row: MessageRow, message: Message, reported: Verdict | None
+    ) -> Verdict:
+        """Return the status of a message whose key another has taken. It may have been paid before
+        a restore.
+        """
+        ids = list_message_keys(message)
+        lookups = await self.ledger.before.look_up(ids)
+        used_ids = [id_ for id_ in ids if not isinstance(lookups[id_], Unused)]
+        if not used_ids:
+            return LEDGER_UNAVAILABLE
+        id_ = next((id_ for id_ in used_ids if is_settled_payment(lookups[id_])), used_ids[-1])
+        known = Evidence(lookups[id_], reported=reported, rival=Rival.STORED)
+        candidate = Candidate(row, message, id_, known)
+        evidence = await self.processor.statuses.gather_evidence([candidate])
+        verdict = compare_message(evidence[row.number]).verdict
+        return verdict if verdict.is_final else LEDGER_UNAVAILABLE
+
+    async def _look_up(
         self, payments: Sequence[PaymentWithRow], stored: StatusesByMessage
-    ) -> dict[bytes, EarlierTransaction]:
+    ) -> dict[bytes, Lookup]:
         """Look payments up by key. A stored rejection that the ledger lacks is recorded there."""
-        used = await self.processor.statuses.find_earlier_transactions(payments)
+        lookups = await self.processor.statuses.look_up(payments)
         keys_by_payer = defaultdict[AccountId, list[bytes]](list)
         for row, _ in payments:  # earlier releases did not record a change of account
-            if row.signed and row.key not in used:
+            if row.signed and isinstance(lookups[row.key], Unused):
                 keys_by_payer[decode(row.signed).account].append(row.key)
         for payer, keys in keys_by_payer.items():
             await asyncio.sleep(LAG_S)
-            used |= await self.ledger.before.find_earlier_transactions(keys, payer)
-        unused = {row.key: stored.get(row.number) for row, _ in payments if row.key not in used}
+            lookups |= await self.ledger.before.look_up(keys, payer)
+        unused = {
+            row.key: stored.get(row.number)
+            for row, _ in payments
+            if isinstance(lookups[row.key], Unused)
+        }
         rejections = {
             key: verdict
             for key, verdict in unused.items()
             if verdict and verdict.status == REJECTED
         }
-        return used | await self.ledger.refusals.reject_unused_ids(rejections)
+        return lookups | await self.ledger.refusals.reject_unused_ids(rejections)
 
 
 def _parse_own_status(message: Message, response: bytes) -> Verdict | None:

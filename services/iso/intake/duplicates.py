@@ -19,9 +19,9 @@ from tallystick.network.proofs.uetr_ids import list_attempt_ids
 from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.messages.file_rejection import FileRejection
 from tallystick.services.iso.messages.message_ids import (
-    deduplication_hash,
     derive_conflict_key,
     derive_message_key,
+    has_same_content,
 )
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.order_files import (
@@ -109,7 +109,7 @@ class DuplicateResolver:
         entries = list(new)
         for position, message in enumerate(messages):
             for id_ in stored.keys() & later_ids[position]:
-                if deduplication_hash(stored[id_][1]) == deduplication_hash(message):
+                if has_same_content(stored[id_][1], message):
                     entries[position] = replace(new[position], key=id_)
         return entries
 
@@ -164,17 +164,17 @@ def _resolve_duplicates(
     """Replace the messages that were already received. A message that has the same id as an earlier
     one but different content is kept, under a new database key.
     """
-    hashes = {key: deduplication_hash(message) for key, (_, message) in stored.items()}
+    holders = {key: message for key, (_, message) in stored.items()}
     resolved: list[Resolved] = []
     for new_row, message in zip(new_rows, messages, strict=True):
-        key, content_hash = new_row.key, deduplication_hash(message)
-        if hashes.get(key, content_hash) != content_hash:
+        key = new_row.key
+        if key in holders and not has_same_content(holders[key], message):
             if is_summary(message):
                 raise reused_id_error(message)
             key = derive_conflict_key(key, message)
-        if key in hashes:
+        if key in holders:
             resolved.append(stored[key][0] if key in stored else None)
         else:
-            hashes[key] = content_hash
+            holders[key] = message
             resolved.append(replace(new_row, key=key))
     return resolved

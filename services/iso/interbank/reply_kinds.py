@@ -12,7 +12,6 @@ from tallystick.services.iso.interbank.envelope import OFFER, RejectedMessage
 
 AWAITS_ANSWER: Final = "the offer is stored and awaits its answer"
 OFFER_DEFERRED: Final = "the offer is not stored; send it again"
-ALREADY_PAID: Final = "this payment has already been made"
 
 
 class ReplyKind(Enum):
@@ -22,8 +21,6 @@ class ReplyKind(Enum):
     OFFER_DEFERRED = auto()
     OFFERS_UNSUPPORTED = auto()
     """The gateway's release does not know offers."""
-    ALREADY_PAID = auto()
-    """The copy that the reply describes may only confirm the message of an existing payment."""
     OTHER = auto()
 
 
@@ -33,8 +30,6 @@ def decode_reply_kind(reply: RejectedMessage) -> ReplyKind:
         return ReplyKind.OFFER_STORED
     if reply.sentence == OFFER_DEFERRED:
         return ReplyKind.OFFER_DEFERRED
-    if reply.sentence.startswith(ALREADY_PAID):
-        return ReplyKind.ALREADY_PAID
     if reply.code == "FF01" and OFFER in reply.sentence:
         return ReplyKind.OFFERS_UNSUPPORTED
     return ReplyKind.OTHER

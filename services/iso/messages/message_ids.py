@@ -28,6 +28,7 @@ from tallystick.network.iso20022.values import (
 from tallystick.network.iso20022.versions import BASE_VERSIONS
 from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids, parse_uetr_id
 from tallystick.network.wire.digest import Tag
+from tallystick.services.iso.messages.header_totals import list_equivalent_messages
 from tallystick.services.iso.messages.transaction_ids import get_ledger_uetr
 
 PAYMENT_CONTENT_TYPES: Final = {
@@ -139,7 +140,7 @@ def _derive_key(name: str, sender: str, message_id: str, order: int) -> bytes:
 
 
 def deduplication_hash(message: Message) -> bytes:
-    """Return a content hash that is equal for a message and its retransmission.
+    """Return a content hash for keys, claims and fingerprints. Compare with `has_same_content`.
 
     A payment's message id and creation time are ignored. Many systems regenerate them for each
     attempt, and would pay again if they received RJCT. A query's `BizMsgIdr` is included, because
@@ -151,6 +152,11 @@ def deduplication_hash(message: Message) -> bytes:
         return message.content_hash
     volatile_part = _ORDER_HEADER if message.order else _GROUP_HEADER_IDS
     return _OTHER.hash(volatile_part.sub(b"", convert_to_base_version(message).canonical, count=1))
+
+
+def has_same_content(first: Message, second: Message) -> bool:
+    """Return whether one message is a retransmission of the other, alone or in a batch."""
+    return deduplication_hash(first) in map(deduplication_hash, list_equivalent_messages(second))
 
 
 def get_uetr(message: Message) -> str | None:

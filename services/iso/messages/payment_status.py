@@ -4,13 +4,11 @@ RJCT is reported only when a payment has provably failed, because the sender wil
 """
 
 from dataclasses import dataclass
-from datetime import UTC, date, datetime
+from datetime import UTC, datetime
 from typing import Final
 
-from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.core.bank_changes import BankDecline
-from tallystick.wallet.core.marker_transactions import REJECTION_PREFIX
 
 SETTLED: Final = "ACSC"
 REJECTED: Final = "RJCT"
@@ -47,6 +45,8 @@ class Verdict:
     """This PDNG is sent even if the payment already has one."""
     recheck_ms: int = 0
     """How long the payment needs no attention, if that is known."""
+    is_unverifiable: bool = False
+    """The id has settled, and nothing can prove any more for which message."""
 
     @property
     def is_final(self) -> bool:
@@ -111,10 +111,6 @@ RETURN_WITHDRAWN: Final = Verdict(
     AFTER_CUTOFF,
     "The return cannot settle on its value date. Send it again with a later value date.",
 )
-
-_MISSED_DATE_ID: Final = Tag(b"tallystick/iso/missed-date")
-_MISSED_DATE: Final = b"missed-date:"
-"""Prefix of the note of a marker that records a missed value date. The date follows."""
 
 _ISO_REASON_CODES: Final = {
     RejectReason.KEYS_REPLACED: "DS0H",
@@ -187,20 +183,8 @@ def gateway_rejection_status(code: str, text: str) -> Verdict:
     return Verdict(REJECTED, code, text)
 
 
-def encode_refusal_note(verdict: Verdict) -> bytes:
-    """Encode a rejection as the 32-byte note of a ledger transaction. The note contains the reason
-    code but not the explanation.
-    """
-    return (REJECTION_PREFIX + (verdict.reason or "NARR").encode()).ljust(32, b"\0")
-
-
-def decode_refusal_note(note: bytes) -> Verdict | None:
-    """Decode the rejection that is recorded in a ledger transaction's note, or return None if the
-    note is not a rejection.
-    """
-    if not note.startswith(REJECTION_PREFIX):
-        return None
-    code = note.removeprefix(REJECTION_PREFIX).rstrip(b"\0").decode(errors="replace")[:4]
+def recorded_rejection_status(code: str) -> Verdict:
+    """Return the RJCT status for the reason code in a marker, which has no explanation."""
     if code == RECALLED.reason:
         return RECALLED
     if code == APPROVAL_DECLINED.reason:
@@ -214,20 +198,3 @@ def decode_refusal_note(note: bytes) -> Verdict | None:
     return gateway_rejection_status(
         code, "The payment was rejected earlier, and its UETR cannot be used again."
     )
-
-
-def missed_date_id(payment_id: bytes) -> bytes:
-    """Return the id of the marker that records which value date an attempt has missed."""
-    return _MISSED_DATE_ID.hash(payment_id)
-
-
-def encode_missed_date_note(value_date: date) -> bytes:
-    """Encode a missed value date as the 32-byte note of a marker."""
-    return (_MISSED_DATE + value_date.isoformat().encode()).ljust(32, b"\0")
-
-
-def decode_missed_date(note: bytes) -> date | None:
-    """Decode the value date in a marker's note, or return None if the note has none."""
-    if not note.startswith(_MISSED_DATE):
-        return None
-    return date.fromisoformat(note.removeprefix(_MISSED_DATE).rstrip(b"\0").decode())

@@ -1,10 +1,13 @@
 """Derives a UETR for an interbank payment that has none, as is usual in SEPA.
 
 It takes the place of the UETR in the ledger id, and is never written into the message. See
-`payment.transaction_claims` for resends that add or drop a UETR.
+`status.claims` for resends that add or drop a UETR.
 """
 
+import re
+from dataclasses import replace
 from hashlib import sha256
+from typing import Final
 from uuid import UUID
 
 from tallystick.network.iso20022.business_rules import NO_TRANSACTION_IDS
@@ -16,6 +19,8 @@ from tallystick.network.iso20022.values import (
     CustomerTransfer,
     Original,
 )
+
+_UETR_ELEMENT: Final = re.compile(rb"<UETR>[^<]*</UETR>")
 
 
 def derive_transaction_uetr(payment: Content | Original | None) -> str | None:
@@ -56,3 +61,21 @@ def list_uetrs(payment: CustomerTransfer | BankTransfer | Original) -> list[str]
 def get_ledger_uetr(payment: CustomerTransfer | BankTransfer | Original) -> str:
     """Return the UETR in a payment's ledger id. Validation guarantees that there is one."""
     return payment.ids.uetr or derive_transaction_uetr(payment) or ""
+
+
+def remove_uetr_element(document: bytes) -> bytes:
+    """Return a canonical payment message without its UETR."""
+    return _UETR_ELEMENT.sub(b"", document, count=1)
+
+
+def convert_to_uetr(message: Message, uetr: str) -> Message:
+    """Return the form of a payment with a `TxId` whose ledger id has this UETR."""
+    content = message.content
+    if not isinstance(content, CustomerTransfer | BankTransfer):
+        return message
+    document = remove_uetr_element(message.canonical)
+    stated_uetr = None if uetr == derive_transaction_uetr(content) else uetr
+    if stated_uetr:
+        document = document.replace(b"</TxId>", f"</TxId><UETR>{uetr}</UETR>".encode(), 1)
+    ids = replace(content.ids, uetr=stated_uetr)
+    return replace(message, content=replace(content, ids=ids), canonical=document)

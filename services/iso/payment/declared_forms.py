@@ -8,23 +8,21 @@ Every batch looks up the id of the next one.
 without a UETR could repeat any of them.
 """
 
-from collections.abc import Mapping
-from struct import Struct
-from typing import Final, TypeAlias
-
 import structlog
 
-from tallystick.network.wire.digest import Tag
 from tallystick.services.iso.messages.payment_status import Verdict
-from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, EarlierTransaction
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
-
-Lookups: TypeAlias = Mapping[bytes, EarlierTransaction | None]
-"""Ids that have just been looked up, with None for an unused one."""
-
-_MARKER_ID: Final = Tag(b"tallystick/iso/payment-id")
-_NOTE: Final = Struct(">16sQQ")
-"""The form, the time of the change, and the time until which earlier payments are valid."""
+from tallystick.services.iso.status.comparison import get_id_status
+from tallystick.services.iso.status.lookups import (
+    Lookup,
+    Lookups,
+    Remembered,
+    Unavailable,
+    Unused,
+    get_note,
+)
+from tallystick.services.iso.status.markers import Declaration, FormChange, UetrFlag
 
 log = structlog.get_logger("iso")
 
@@ -55,44 +53,49 @@ class DeclaredForms:
 
     @property
     def next_id(self) -> bytes:
-        return _MARKER_ID.hash(len(self.history).to_bytes(4))
+        return Declaration.derive_id(len(self.history))
 
     async def synchronize(self, lookups: Lookups, now_ms: int, has_uetr: bool) -> Verdict | None:
         """Read new markers, and record this instance's setting once. Return PDNG if that fails.
 
         Only a payment that `has_uetr` records `uetr`, so that a wrong setting can be corrected.
         """
-        flag_id = _MARKER_ID.hash(b"uetr")  # validators remember this id even without its block
         while True:
             id_ = self.next_id
             if id_ not in lookups:
-                lookups = await self._check.find_earlier_transactions([id_])
-            if (marker := lookups.get(id_)) is None and id_ == self.next_id:
+                lookups = await self._check.look_up([id_])
+            if isinstance(marker := lookups[id_], Unused) and id_ == self.next_id:
                 self._is_recorded |= self.current in (self.setting, "uetr")
                 if self._is_recorded or (self.setting == "uetr" and not has_uetr):
                     return None
-                note = _NOTE.pack(self.setting.encode(), now_ms, now_ms + self._valid_for_ms)
-                if self.setting == "uetr":
-                    flag = (await self._refusals.reserve_unused_ids({flag_id: note}))[flag_id]
-                    if flag.is_unknown and not flag.remembered_status:
-                        return flag.verdict
-                marker = (await self._refusals.reserve_unused_ids({id_: note}))[id_]
-            if marker and marker.remembered_status:
-                for flag in (await self._check.find_earlier_transactions([flag_id])).values():
-                    if flag.is_unknown and not flag.remembered_status:
-                        return flag.verdict
+                marker = await self._record_setting(now_ms)
+            if isinstance(marker, Remembered):
+                (flag,) = (await self._check.look_up([UetrFlag.derive_id()])).values()
+                if isinstance(flag, Unavailable):
+                    return get_id_status(flag)
+                if not isinstance(flag, Unused):
                     self.uetr_since_ms = 0
-            if marker is None or id_ != self.next_id:  # a concurrent batch has read it
+            if id_ != self.next_id:  # a concurrent batch has read it
                 continue
-            if marker.is_unknown and not marker.remembered_status:
-                return marker.verdict
-            form, since_ms, until_ms = _NOTE.unpack(marker.note.ljust(_NOTE.size, b"\0"))
-            if self.history[-1:] in (["txid"], [""]):
-                self.blocked_until_ms = until_ms
-            self.history.append(form.rstrip(b"\0").decode(errors="replace"))
-            if self.history[-1] == "uetr":
-                self.uetr_since_ms = since_ms
-            if (self._is_recorded or self.current == "uetr") and self.current != self.setting:
-                log.warning(
-                    "the ledger has a different payment_id, which applies", value=self.current
-                )
+            if isinstance(marker, Unavailable):
+                return get_id_status(marker)
+            self._apply_change(Declaration.decode_note(get_note(marker)))
+
+    async def _record_setting(self, now_ms: int) -> Lookup:
+        """Submit the next marker, and return whatever has its id afterwards."""
+        change = FormChange(self.setting, now_ms, now_ms + self._valid_for_ms)
+        declaration = Declaration(len(self.history), change)
+        if self.setting == "uetr":
+            (flag,) = (await self._refusals.reserve_unused_ids([UetrFlag(change)])).values()
+            if isinstance(flag, Unavailable):
+                return flag
+        return (await self._refusals.reserve_unused_ids([declaration]))[declaration.id]
+
+    def _apply_change(self, change: FormChange) -> None:
+        if self.history[-1:] in (["txid"], [""]):
+            self.blocked_until_ms = change.until_ms
+        self.history.append(change.form)
+        if change.form == "uetr":
+            self.uetr_since_ms = change.since_ms
+        if (self._is_recorded or self.current == "uetr") and self.current != self.setting:
+            log.warning("the ledger has a different payment_id, which applies", value=self.current)

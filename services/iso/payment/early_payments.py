@@ -19,6 +19,8 @@ from tallystick.services.iso.payment.amounts import get_currency
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.network_rules import QUEUES_LEVEL
 from tallystick.services.iso.payment.payment_signer import PaymentSigner
+from tallystick.services.iso.status.comparison import get_id_status
+from tallystick.services.iso.status.lookups import Unknown, Unused
 from tallystick.services.iso.store import message_store
 from tallystick.services.sql.connections import Database
 
@@ -73,12 +75,11 @@ async def _may_be_duplicate(
         row = (await database.read(message_store.find_messages, [id_])).get(id_)
         if row is not None and row.state is not State.ENDED:
             return True
-        earlier = (await duplicate_check.find_earlier_transactions([id_])).get(id_)
-        if earlier is not None and earlier.is_unknown and row is None:
-            reason = earlier.verdict.text
-            raise OperationalError(f"cannot check whether a payment is new: {reason}")
-        if earlier is None or not earlier.verdict.has_missed_date:
-            return row is not None or earlier is not None
+        lookup = (await duplicate_check.look_up([id_]))[id_]
+        if isinstance(lookup, Unknown) and row is None:
+            raise OperationalError(f"cannot check whether a payment is new: {lookup.reason}")
+        if not get_id_status(lookup).has_missed_date:
+            return row is not None or not isinstance(lookup, Unused)
         missed_date = (await duplicate_check.fetch_missed_value_dates([id_])).get(id_)
         if missed_date is None or value_date(message) <= missed_date:
             return True

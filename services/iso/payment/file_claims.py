@@ -9,34 +9,21 @@ amounts and creditor accounts.
 """
 
 import asyncio
-from collections.abc import Mapping, Sequence
-from typing import Final
+from collections.abc import Sequence
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.services.iso.messages.message_ids import derive_file_key
-from tallystick.services.iso.messages.payment_status import (
-    DUPLICATE_UETR,
-    Verdict,
-    gateway_rejection_status,
-)
-from tallystick.services.iso.payment.duplicate_check import (
-    LOOKUP_TIMEOUT_S,
-    DuplicateCheck,
-    EarlierTransaction,
-)
+from tallystick.services.iso.messages.payment_status import Verdict
+from tallystick.services.iso.payment.duplicate_check import LOOKUP_TIMEOUT_S, DuplicateCheck
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
+from tallystick.services.iso.status.comparison import Rival, get_id_status
+from tallystick.services.iso.status.lookups import Lookup, MarkerUse, PaymentUse, Unknown, get_note
+from tallystick.services.iso.status.markers import FileClaim
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.order_files import payments_hash
 from tallystick.services.iso.store.stored_messages import decrypt_messages
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.connections import Database
-
-_CLAIM: Final = b"pain.001".ljust(16, b"\0")
-"""The first half of a claim's note. The second half is `payments_hash`."""
-_OTHER_FILE: Final = gateway_rejection_status(
-    DUPLICATE_UETR,
-    "MsgId was already used by another file, which may have paid this order. Do not pay it again.",
-)
 
 
 class FileClaims:
@@ -67,63 +54,52 @@ class FileClaims:
         keys = [derive_file_key(summary) for summary in summaries]
         try:
             async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-                claims = await self._duplicate_check.find_earlier_transactions(keys)
+                claims = await self._duplicate_check.look_up(keys)
         except TimeoutError:
             return None
         for key, summary in zip(keys, summaries, strict=True):
-            if (
-                key in claims
-                and _check_claim(claims[key], _build_claim_note(summary)) is _OTHER_FILE
-            ):
+            if _is_other_file(claims[key], FileClaim(key, payments_hash(summary))):
                 return summary
         return None
 
     async def claim_msg_ids(
         self, payments: Sequence[tuple[message_store.MessageRow, Message]]
-    ) -> dict[int, Verdict]:
+    ) -> dict[int, Rival | Verdict]:
         """Reserve on the ledger the `MsgId` of each file that these payment orders came from.
 
         Returns:
-            The status, by message number, of each order that must not be paid.
+            By message number, the rival or the PDNG of each order that must not be paid.
         """
         file_keys = {
             row.number: derive_file_key(message) for row, message in payments if message.order
         }
         if not file_keys:
             return {}
-        notes = await self._load_claim_notes(set(file_keys.values()))
+        claims = await self._load_claims(set(file_keys.values()))
         async with self._claim_lock:
-            claims = await self._refusals.reserve_unused_ids(notes)
-        verdicts = {key: _check_claim(claims[key], note) for key, note in notes.items()}
-        return {
-            number: verdict for number, key in file_keys.items() if (verdict := verdicts.get(key))
-        }
+            lookups = await self._refusals.reserve_unused_ids(claims)
+        stopped: dict[bytes, Rival | Verdict] = {}
+        for claim in claims:
+            if isinstance(lookup := lookups[claim.id], Unknown):
+                stopped[claim.id] = get_id_status(lookup)
+            elif _is_other_file(lookup, claim):
+                stopped[claim.id] = Rival.FILE
+        return {number: stopped[key] for number, key in file_keys.items() if key in stopped}
 
-    async def _load_claim_notes(self, keys: set[bytes]) -> Mapping[bytes, bytes]:
-        """Return the hash that identifies each stored file's payments in its `MsgId` reservation.
+    async def _load_claims(self, keys: set[bytes]) -> list[FileClaim]:
+        """Return the claims of the stored files with these keys.
 
         Files that earlier releases stored are omitted, because they have different keys.
         """
         rows = await self._database.read(message_store.find_messages, keys)
         pairs = [(row.people, row.sealed) for row in rows.values()]
         summaries = await asyncio.to_thread(decrypt_messages, self._vault, pairs)
-        return {
-            key: _build_claim_note(summary)
+        return [
+            FileClaim(key, payments_hash(summary))
             for key, summary in zip(rows, summaries, strict=True)
             if summary is not None
-        }
+        ]
 
 
-def _build_claim_note(summary: Message) -> bytes:
-    return _CLAIM + payments_hash(summary)
-
-
-def _check_claim(claim: EarlierTransaction, note: bytes) -> Verdict | None:
-    """Check that the `MsgId` reservation on the ledger belongs to this file.
-
-    Returns:
-        None if it does, PDNG (pending) if the lookup failed, and otherwise a rejection.
-    """
-    if claim.is_unknown:
-        return claim.verdict
-    return None if claim.note == note else _OTHER_FILE
+def _is_other_file(lookup: Lookup, claim: FileClaim) -> bool:
+    return isinstance(lookup, MarkerUse | PaymentUse) and get_note(lookup) != claim.note

@@ -7,42 +7,26 @@ that a resend keeps. Other banks can learn nothing from either.
 A payment without a commitment cannot carry one (`approval_stage`), so a marker accompanies it.
 """
 
-from collections.abc import Mapping
+from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final
 
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.wire.digest import ZERO, Tag
+from tallystick.network.wire.digest import ZERO
+from tallystick.services.iso.messages.header_totals import list_equivalent_messages
 from tallystick.services.iso.messages.message_ids import deduplication_hash, derive_message_key
-from tallystick.services.iso.messages.payment_status import SETTLED
-from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, EarlierTransaction
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
+from tallystick.services.iso.status.comparison import SECRET_ID_BYTES, Evidence
+from tallystick.services.iso.status.lookups import (
+    Lookup,
+    MarkerUse,
+    PaymentUse,
+    Unavailable,
+    Unused,
+    get_note,
+    get_receipt,
+)
+from tallystick.services.iso.status.markers import Fingerprint
 from tallystick.services.personal_data.vault import Vault
-
-_MARKER_ID: Final = Tag(b"tallystick/iso/fingerprint")
-
-
-def derive_marker_id(payment_id: bytes, valid_until_ms: int) -> bytes:
-    """Return the id of the marker with a signed payment's fingerprint. It covers the deadline,
-    because another message may be paid under the payment's id if this transaction is lost.
-    """
-    return _MARKER_ID.hash(payment_id + valid_until_ms.to_bytes(8))
-
-
-async def load_fingerprints(
-    check: DuplicateCheck, used: Mapping[bytes, EarlierTransaction]
-) -> dict[bytes, EarlierTransaction]:
-    """Add the fingerprints in markers to settled payments. A failed lookup makes one unknown."""
-    ids = {
-        derive_marker_id(id_, use.valid_until_ms): id_
-        for id_, use in used.items()
-        if use.verdict.status == SETTLED and use.valid_until_ms
-        if use.fingerprint in (ZERO, use.commitment)
-    }
-    markers = await check.find_earlier_transactions(list(ids)) if ids else {}
-    return dict(used) | {
-        ids[id_]: marker if marker.is_unknown else replace(used[ids[id_]], fingerprint=marker.note)
-        for id_, marker in markers.items()
-    }
 
 
 def compute_fingerprints(vault: Vault, message: Message) -> list[bytes]:
@@ -53,14 +37,39 @@ def compute_fingerprints(vault: Vault, message: Message) -> list[bytes]:
     return [head + tail for head, tail in zip(heads, tails, strict=True)]
 
 
-def match_settled_payment(
-    vault: Vault, message: Message, earlier: EarlierTransaction | None
-) -> bool | None:
-    """Return whether a settled payment was made for this message. Return None if it has not
-    settled, or has no fingerprint under a current secret.
-    """
-    if earlier is not None and earlier.verdict.status == SETTLED:
-        for fingerprint in compute_fingerprints(vault, message):
-            if fingerprint[:16] == earlier.fingerprint[:16]:
-                return fingerprint == earlier.fingerprint
-    return None
+def list_equivalent_fingerprints(vault: Vault, message: Message) -> tuple[bytes, ...]:
+    """Return every fingerprint that a payment of this message can have under a current secret."""
+    forms = list_equivalent_messages(message)
+    return tuple(value for form in forms for value in compute_fingerprints(vault, form))
+
+
+async def add_paid_fingerprints(
+    check: DuplicateCheck, payments: Sequence[tuple[bytes, Evidence]]
+) -> list[Evidence]:
+    """Complete the evidence about settled payment ids with the fingerprints on the ledger."""
+    marker_ids = [_derive_marker_id(id_, evidence.lookup) for id_, evidence in payments]
+    markers = await check.look_up(list(set(filter(None, marker_ids))))
+    results = []
+    for (id_, evidence), marker_id in zip(payments, marker_ids, strict=True):
+        lookup = evidence.lookup
+        fingerprint: bytes | None = None
+        if (receipt := get_receipt(lookup)) is None:  # the marker's id is lost with the receipt
+            prefixes = {own[:SECRET_ID_BYTES] for own in evidence.fingerprints}
+            fingerprint = await check.find_indexed_note(id_, prefixes)
+        elif marker_id is None:
+            fingerprint = receipt.payload_root
+        elif isinstance(marker := markers[marker_id], Unused | MarkerUse):
+            fingerprint = get_note(marker)
+        elif isinstance(marker, Unavailable):
+            lookup = marker
+        results.append(replace(evidence, lookup=lookup, paid_fingerprint=fingerprint))
+    return results
+
+
+def _derive_marker_id(payment_id: bytes, lookup: Lookup) -> bytes | None:
+    """Return the id of a payment's marker, if its receipt shows that it carries no fingerprint."""
+    if not isinstance(lookup, PaymentUse) or lookup.receipt is None:
+        return None
+    if lookup.receipt.payload_root not in (ZERO, lookup.commitment):
+        return None
+    return Fingerprint.derive_id(payment_id, lookup.receipt.valid_until_ms)

@@ -15,12 +15,11 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
+from tallystick.services.iso.status.lookups import Unknown, Unused, get_note
+from tallystick.services.iso.status.markers import FormerAccount
 from tallystick.services.iso.store import store_ownership
 from tallystick.services.sql.connections import Database
-from tallystick.wallet.core.marker_transactions import (
-    FORMER_ACCOUNT_PREFIX,
-    derive_former_account_id,
-)
+from tallystick.wallet.core.marker_transactions import derive_former_account_id
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,14 +66,14 @@ class FormerAccounts:
                 recorded[accounts_by_marker[marker_id]] = marker_id
                 continue
             if unrecorded := known.keys() - recorded.keys():
-                notes = {marker_id: FORMER_ACCOUNT_PREFIX + min(unrecorded)}
-                markers = await self.refusals.reserve_unused_ids(notes, owner)
+                marker = FormerAccount(owner, number, min(unrecorded))
+                lookups = await self.refusals.reserve_unused_ids([marker], owner)
             else:
-                markers = await self.duplicate_check.find_earlier_transactions([marker_id], owner)
-            if (marker := markers.get(marker_id)) is None:
+                lookups = await self.duplicate_check.look_up([marker_id], owner)
+            if isinstance(lookup := lookups[marker_id], Unused):
                 break
-            if marker.is_unknown:
-                raise OperationalError(marker.verdict.text)
-            if marker.note.startswith(FORMER_ACCOUNT_PREFIX):
-                recorded[AccountId(marker.note.removeprefix(FORMER_ACCOUNT_PREFIX))] = marker_id
+            if isinstance(lookup, Unknown):
+                raise OperationalError(lookup.reason)
+            if former := FormerAccount.decode_note(get_note(lookup)):
+                recorded[former] = marker_id
         return recorded

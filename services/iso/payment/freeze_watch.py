@@ -19,6 +19,7 @@ from tallystick.services.iso.messages.message_ids import is_return_id
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.payment.duplicate_check import CONCURRENT_LOOKUPS_MAX
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
+from tallystick.services.iso.status.comparison import get_id_status
 from tallystick.services.iso.store import message_store
 from tallystick.services.sql.changes import Topic, change_rows
 from tallystick.wallet.errors import WalletError
@@ -71,7 +72,7 @@ class FreezeWatch:
         if not (refusals := {id_: item for id_, item in verdicts.items() if item.is_final}):
             return
         used = await self.refusals.reject_unused_ids(refusals)
-        ids = [id_ for id_, earlier in used.items() if earlier.verdict.is_waiting]
+        ids = [id_ for id_, lookup in used.items() if get_id_status(lookup).is_waiting]
         rows = await books.database.read(message_store.find_messages, list(refusals))
         # A return can be sent again only if its date is recorded before it is cancelled.
         returns = [rows[id_] for id_ in ids if id_ in rows and is_return_id(id_)]

@@ -1,34 +1,44 @@
-"""Determines a stored payment's status from the ledger transaction that has used its id.
+"""Gathers the evidence about a stored payment from the ledger, the store and the payee's bank.
 
-That transaction may be the payment itself, a marker, or a different payment with the same UETR.
+The transaction that has its id may be the payment itself, a marker, or a different payment with the
+same UETR. `status.comparison` decides which.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import NamedTuple
+
+from sqlalchemy import Connection
 
 from tallystick.common.errors import OperationalError, fail_invariant
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.proofs.payment_events import own_legs
+from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tallystick.services.iso.interbank import bounds
-from tallystick.services.iso.messages.message_ids import get_uetr, list_message_keys
+from tallystick.services.iso.messages.message_ids import (
+    derive_message_key,
+    get_uetr,
+    has_same_content,
+    list_message_keys,
+)
 from tallystick.services.iso.messages.payment_status import (
-    DUPLICATE_UETR,
-    PENDING,
     REJECTED,
     SETTLED,
     UNKNOWN_CURRENCY,
     Verdict,
-    decode_refusal_note,
-    gateway_rejection_status,
 )
+from tallystick.services.iso.messages.transaction_ids import convert_to_uetr
 from tallystick.services.iso.payment.amounts import resolve_ledger_amount
-from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, EarlierTransaction
-from tallystick.services.iso.payment.fingerprints import load_fingerprints, match_settled_payment
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
+from tallystick.services.iso.payment.fingerprints import (
+    add_paid_fingerprints,
+    list_equivalent_fingerprints,
+)
 from tallystick.services.iso.payment.payment_routes import (
     PaymentWithRow,
     Route,
@@ -37,30 +47,46 @@ from tallystick.services.iso.payment.payment_routes import (
 )
 from tallystick.services.iso.payment.payment_signer import SigningTerms
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
+from tallystick.services.iso.status.claims import Standing, classify_claim, may_bypass_claim
+from tallystick.services.iso.status.comparison import (
+    Confirmation,
+    Evidence,
+    Match,
+    Rival,
+    compare_message,
+    get_id_status,
+)
+from tallystick.services.iso.status.lookups import (
+    Foreign,
+    Lookup,
+    Lookups,
+    MarkerUse,
+    PaymentUse,
+    Unused,
+    is_settled_payment,
+)
+from tallystick.services.iso.status.markers import Claim, Refusal
+from tallystick.services.iso.status.next_step import Facts, Signature
 from tallystick.services.iso.store import interbank_store, message_store
-from tallystick.services.iso.store.interbank_store import Key, Side
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.connections import Database
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.marker_transactions import REJECTION_PREFIX
 from tallystick.wallet.errors import WalletError
 
 ResolvedPayment = tuple[message_store.MessageRow, Message, Route | Verdict, Amount | Verdict]
 
-_OTHER_PAYMENT: Final = gateway_rejection_status(
-    DUPLICATE_UETR,
-    "This UETR was already used for a different payment, which is not affected.",
-)
-_MESSAGE_UNCONFIRMED: Final = Verdict(
-    PENDING,
-    None,
-    "Do not pay again: this UETR and amount have settled. The payee's bank has not confirmed that "
-    "it was for this message.",
-)
+
+class Candidate(NamedTuple):
+    """A message, a ledger id that may have been used for it, and what is known so far."""
+
+    row: message_store.MessageRow
+    message: Message
+    id: bytes
+    evidence: Evidence
 
 
 class LedgerStatus:
-    """Looks up stored payments on the ledger, and compares them with what it finds."""
+    """Looks up stored payments on the ledger, and gathers the evidence about what it finds."""
 
     def __init__(
         self,
@@ -78,11 +104,10 @@ class LedgerStatus:
         self._routing = routing
         self.vault, self._bank, self._deliver = vault, bank, deliver
 
-    async def find_earlier_transactions(
+    async def look_up(
         self, payments: Sequence[PaymentWithRow], other_ids: Iterable[bytes] = ()
-    ) -> dict[bytes, EarlierTransaction]:
-        """Look up the ledger transactions that have already used these payments' ids, and return
-        them by each payment's database key. `other_ids` share the lookup.
+    ) -> dict[bytes, Lookup]:
+        """Return the lookup of each payment by its database key, and those of `other_ids`.
 
         Earlier releases derived another id from an order without a UETR. That id counts too, unless
         the database has a message under it, which is then a different order.
@@ -100,106 +125,191 @@ class LedgerStatus:
                 await self._database.read(message_store.find_messages, alias_keys)
             ).keys()
         keys = {row.key for row, _ in payments}.union(other_ids)
-        earlier = await self._duplicate_check.find_earlier_transactions([*keys, *alias_keys])
-        used = {key: earlier[key] for key in keys if key in earlier}
+        lookups = await self._duplicate_check.look_up([*keys, *alias_keys])
         for key, alias in aliases:
-            is_unresolved = key not in used or used[key].verdict.status == REJECTED
-            if is_unresolved and alias in alias_keys and alias in earlier:
-                used[key] = earlier[alias]
-        contested = [
-            item for item in payments if item[0].key in used and used[item[0].key].other_payments
-        ]
+            own = lookups[key]
+            is_unpaid = isinstance(own, Unused) or get_id_status(own).status == REJECTED
+            if is_unpaid and alias in alias_keys and not isinstance(lookups[alias], Unused):
+                lookups[key] = lookups[alias]
+        foreign = {key: use.uses for key, use in lookups.items() if isinstance(use, Foreign)}
+        contested = [payment for payment in payments if payment[0].key in foreign]
         for row, _, route, amount in await self.resolve_payments(contested):
-            others = used[row.key].other_payments
             # A signed payment has already passed this check.
-            if row.signed or not any(_may_be_same(other, route, amount) for other in others):
+            if row.signed or not any(_may_be_same(use, route, amount) for use in foreign[row.key]):
                 self._duplicate_check.cleared_ids.put(row.key, None)
-                del used[row.key]
-        return used
+                lookups[row.key] = Unused()
+        return lookups
 
     async def resolve_statuses(
-        self, payments: Sequence[PaymentWithRow], used: Mapping[bytes, EarlierTransaction]
+        self, payments: Sequence[PaymentWithRow], lookups: Lookups
     ) -> StatusesByMessage:
-        """Determine the status of each payment from the ledger transaction that has already used
-        its id.
-        """
-        verdicts: StatusesByMessage = {}
-        unsigned = []
+        """Return the status that the lookup of its own id gives each payment."""
+        facts = await self.gather_facts(payments, lookups, {})
+        return {number: compare_message(item.evidence).verdict for number, item in facts.items()}
+
+    async def gather_facts(
+        self,
+        payments: Sequence[PaymentWithRow],
+        lookups: Lookups,
+        claims: Mapping[int, Claim | Verdict],
+        reported: Mapping[int, Verdict] = {},
+        declared_forms: Sequence[str] = (),
+    ) -> dict[int, Facts]:
+        """Return, by message number, the facts about messages that are stored under their ids."""
+        standings: dict[int, Standing | Verdict] = {}
+        candidates, copies = [], []
         for row, message in payments:
-            earlier = used[row.key]
-            if earlier.is_unknown or decode_refusal_note(earlier.note):
-                verdicts[row.number] = earlier.verdict
-            elif row.signed is not None:
-                verdicts[row.number] = _status_for_used_id(
-                    earlier, *_decode_amount_and_payee(row.signed)
+            claim = claims.get(row.number)
+            standing = claim if isinstance(claim, Verdict) else classify_claim(claim, message)
+            standings[row.number] = standing
+            rival = Rival.TRANSACTION_ID if standing is Standing.REUSED else None
+            evidence = Evidence(lookups[row.key], reported=reported.get(row.number), rival=rival)
+            candidates.append(Candidate(row, message, row.key, evidence))
+            if isinstance(claim, Claim) and standing in (Standing.COPY, Standing.POSSIBLE_COPY):
+                copies.append((row, convert_to_uetr(message, claim.uetr)))
+        own = await self.gather_evidence(candidates)
+        originals = await self._gather_original_evidence(copies, reported)
+        return {
+            row.number: Facts(
+                own[row.number],
+                self._classify_signature(row),
+                standing=standings[row.number],
+                original=originals.get(row.number),
+                may_bypass_claim=may_bypass_claim(claims.get(row.number), message, declared_forms),
+            )
+            for row, message in payments
+        }
+
+    async def gather_evidence(self, candidates: Sequence[Candidate]) -> dict[int, Evidence]:
+        """Return the evidence by message number. A source is consulted only while it can matter."""
+        evidence = {item.row.number: item.evidence for item in candidates}
+        ended = [item for item in candidates if _is_ended_payment(item.evidence.lookup)]
+        evidence |= await self._add_stored_evidence(ended)
+        unproven = [item for item in ended if not evidence[item.row.number].is_own_transaction]
+        resolved = await self.resolve_payments([(item.row, item.message) for item in unproven])
+        settled: list[ResolvedPayment] = []
+        for candidate, (row, message, route, amount) in zip(unproven, resolved, strict=True):
+            leg = _decode_leg(row.signed) if row.signed else _get_leg(route, amount)
+            evidence[row.number] = replace(evidence[row.number], amount=leg[0], payee=leg[1])
+            if is_settled_payment(candidate.evidence.lookup):
+                settled.append((replace(row, key=candidate.id), message, route, amount))
+        if not settled:
+            return evidence
+        evidence |= await self._add_fingerprints(settled, evidence)
+        return evidence | await self._add_confirmations(settled, evidence)
+
+    async def _gather_original_evidence(
+        self, originals: Sequence[PaymentWithRow], reported: Mapping[int, Verdict]
+    ) -> dict[int, Evidence]:
+        ids = [derive_message_key(message) for _, message in originals]
+        lookups = await self._duplicate_check.look_up(ids) if ids else {}
+        candidates = []
+        for (row, message), id_ in zip(originals, ids, strict=True):
+            evidence = Evidence(lookups[id_], reported=reported.get(row.number), is_copy=True)
+            candidates.append(Candidate(row, message, id_, evidence))
+        return await self.gather_evidence(candidates)
+
+    async def _add_stored_evidence(self, candidates: Sequence[Candidate]) -> dict[int, Evidence]:
+        """Add for which message, if any, the store has each id's transaction or its ACSC."""
+        others = {item.id: item.evidence.lookup for item in candidates if item.id != item.row.key}
+        paid = await self._database.read(self._read_paid_messages, others) if others else {}
+        results = {}
+        for row, message, id_, evidence in candidates:
+            if id_ == row.key:
+                is_own = _has_signed(row, evidence.lookup)
+                results[row.number] = replace(evidence, is_own_transaction=is_own)
+            elif id_ in paid and has_same_content(paid[id_], message):
+                results[row.number] = replace(evidence, is_own_transaction=True)
+            elif id_ in paid:
+                results[row.number] = replace(evidence, rival=Rival.PAID)
+        return results
+
+    def _read_paid_messages(self, connection: Connection, lookups: Lookups) -> dict[bytes, Message]:
+        ids = [id_ for id_, lookup in lookups.items() if is_settled_payment(lookup)]
+        rows = message_store.find_messages(connection, ids).values()
+        responses = message_store.read_responses(connection, [row.number for row in rows])
+        paid_rows = [
+            row
+            for row in rows
+            if _has_signed(row, lookups[row.key])
+            or any(response.status == SETTLED for response in responses.get(row.number, ()))
+        ]
+        pairs = message_store.decrypt_intact_rows(self.vault, paid_rows)
+        return {row.key: message for row, message in pairs if message}
+
+    async def _add_fingerprints(
+        self, settled: Sequence[ResolvedPayment], known: Mapping[int, Evidence]
+    ) -> dict[int, Evidence]:
+        payments = {}
+        for row, message, _, _ in settled:
+            fingerprints = list_equivalent_fingerprints(self.vault, message)
+            payments[row.number] = row.key, replace(known[row.number], fingerprints=fingerprints)
+        evidence = await add_paid_fingerprints(self._duplicate_check, list(payments.values()))
+        return dict(zip(payments, evidence, strict=True))
+
+    async def _add_confirmations(
+        self, settled: Sequence[ResolvedPayment], known: Mapping[int, Evidence]
+    ) -> dict[int, Evidence]:
+        """Ask the payees' banks about the messages that their answers can prove."""
+        terms = SigningTerms(self._wallet.now_ms(), bounds.CLOCK_MS, may_hold=False)
+        results, unproven = {}, []
+        for row, message, route, amount in settled:
+            evidence = known[row.number]
+            if isinstance(route, Verdict) or isinstance(amount, Verdict):
+                continue
+            if not is_settled_payment(payment := evidence.lookup):  # its marker is unavailable
+                continue
+            result = compare_message(evidence).match
+            if route.is_ordered_return and result is not Match.SAME:
+                # The gateway rebuilds such a return with the current date, so its content varies.
+                results[row.number] = replace(
+                    evidence, paid_fingerprint=b"", confirmation=Confirmation.IMPOSSIBLE
                 )
-                own = decode(row.signed)
-                is_other = not earlier.commitment and own.valid_until_ms != earlier.valid_until_ms
-                if is_other or own.payload_root != earlier.fingerprint:
-                    unsigned.append((row, message))
-            else:
-                unsigned.append((row, message))
-        terms = SigningTerms(self._wallet.now_ms(), bounds.CLOCK_MS, may_hold=False)
-        unproven = []
-        used = {row.key: used[row.key] for row, _ in unsigned}
-        used = await load_fingerprints(self._duplicate_check, used)
-        for row, message, route, amount in await self.resolve_payments(unsigned):
-            earlier, payee = used[row.key], route.payee if isinstance(route, Route) else None
-            verdict = verdicts.setdefault(row.number, _status_for_used_id(earlier, amount, payee))
-            is_same = match_settled_payment(self.vault, message, earlier)
-            if is_same or earlier.is_unknown:
-                verdicts[row.number] = earlier.verdict
-            elif verdict.status != SETTLED or (
-                isinstance(route, Route) and route.is_ordered_return
-            ):
-                continue  # the gateway rebuilds such a return with the current date
-            elif is_same is not None:
-                verdicts[row.number] = _OTHER_PAYMENT
-            elif (
-                any(root := earlier.commitment)
-                and isinstance(route, Route)
-                and isinstance(amount, Amount)
-            ):
+            elif result is Match.UNPROVEN and evidence.payee == payment.payee:
+                root = payment.commitment or ZERO
                 unproven.append(RoutedPayment(row, message, amount, route, terms, root))
-        return verdicts | dict.fromkeys(
-            await self._find_unconfirmed_messages(unproven), _MESSAGE_UNCONFIRMED
-        )
-
-    async def _find_unconfirmed_messages(self, payments: list[RoutedPayment]) -> set[int]:
-        """Return the numbers of the messages that neither bank's store links to their payments."""
-        keys = [Key(Side.SENT, item.route.bank, item.row.key) for item in payments]
-        rows = await self._database.read(interbank_store.fetch_rows, keys) if keys else {}
-        roots = {row.root for row in rows.values()}
-        lost = [payment for payment in payments if payment.root not in roots]
-        verified = await self.verify_commitments(lost)
-        return {item.row.number for item in lost} - {item.row.number for item in verified}
-
-    async def is_confirmed(self, payment: PaymentWithRow, earlier: EarlierTransaction) -> bool:
-        """Return whether the payee's bank confirms that a settled payment was for this message."""
-        ((row, message, route, amount),) = await self.resolve_payments([payment])
-        if isinstance(route, Verdict) or isinstance(amount, Verdict):
-            return False
-        if _status_for_used_id(earlier, amount, route.payee).status != SETTLED:
-            return False
-        terms = SigningTerms(self._wallet.now_ms(), bounds.CLOCK_MS, may_hold=False)
-        routed = RoutedPayment(row, message, amount, route, terms, earlier.commitment or ZERO)
-        return any(item.evidence for item in await self.verify_commitments([routed]))
+        for routed, confirmation in await self._request_confirmations(unproven):
+            number = routed.row.number
+            results[number] = replace(known[number], confirmation=confirmation)
+        return results
 
     async def verify_commitments(self, payments: list[RoutedPayment]) -> list[RoutedPayment]:
         """Return the payments, except those whose message the payee's bank does not confirm."""
+        return [
+            payment
+            for payment, confirmation in await self._request_confirmations(payments)
+            if confirmation in (Confirmation.GIVEN, Confirmation.IMPOSSIBLE)
+        ]
+
+    async def _request_confirmations(
+        self, payments: Sequence[RoutedPayment]
+    ) -> list[tuple[RoutedPayment, Confirmation]]:
         if self._deliver is None:
-            return payments
-        verified, by_bank = [], defaultdict(list)
+            return [(payment, Confirmation.IMPOSSIBLE) for payment in payments]
+        results, batches = [], defaultdict(list)
+        counts = Counter[bytes]()  # a bank responds by id, so a batch must not have one twice
         for payment in payments:
             if payment.root == ZERO or payment.route.bank == self._bank:
-                verified.append(payment)
+                results.append((payment, Confirmation.IMPOSSIBLE))
             else:
-                by_bank[payment.route.bank].append(payment)
-        for bank, sent in by_bank.items():
-            for payment, result in zip(sent, await self._deliver(bank, sent), strict=True):
-                if isinstance(result, interbank_store.Row) and result.root == payment.root:
-                    verified.append(replace(payment, evidence=result))
-        return verified
+                counts[payment.row.key] += 1
+                batches[payment.route.bank, counts[payment.row.key]].append(payment)
+        for (bank, _), sent in batches.items():
+            for payment, reply in zip(sent, await self._deliver(bank, sent), strict=True):
+                if isinstance(reply, interbank_store.Row) and reply.root == payment.root:
+                    results.append((replace(payment, evidence=reply), Confirmation.GIVEN))
+                elif isinstance(reply, DeliveryFailure) and not reply.is_final:
+                    results.append((payment, Confirmation.OUTSTANDING))
+                else:
+                    results.append((payment, Confirmation.REFUSED))
+        return results
+
+    def _classify_signature(self, row: message_store.MessageRow) -> Signature:
+        if row.signed is None:
+            return Signature.NONE
+        signer, witnesses = self._wallet.signer, decode(row.signed).witnesses
+        is_current = signer is not None and any(witness.key == signer.key for witness in witnesses)
+        return Signature.CURRENT if is_current else Signature.OUTDATED
 
     async def resolve_payments(self, payments: Sequence[PaymentWithRow]) -> list[ResolvedPayment]:
         """Return each payment with its destination account and its amount in the ledger's minor
@@ -226,20 +336,20 @@ class LedgerStatus:
         return list(zip((row for row, _ in payments), messages, routes, amounts, strict=True))
 
 
-def _may_be_same(
-    other: EarlierTransaction, route: Route | Verdict, amount: Amount | Verdict
-) -> bool:
+def _may_be_same(other: Lookup, route: Route | Verdict, amount: Amount | Verdict) -> bool:
     """Return whether another account's payment may be this one. Only a return's payee is certain,
     because the payee directory may have changed.
     """
-    if other.is_unknown or other.note.startswith(REJECTION_PREFIX):
+    if isinstance(other, MarkerUse):
+        return Refusal.decode_note(other.note) is not None
+    if not isinstance(other, PaymentUse):
         return True
     if isinstance(route, Route) and route.original and route.payee != other.payee:
         return False
-    return Amount(other.asset or "", other.amount_minor or 0) == amount
+    return other.amount == amount
 
 
-def _decode_amount_and_payee(raw: bytes) -> tuple[Amount, bytes]:
+def _decode_leg(raw: bytes) -> tuple[Amount, bytes]:
     """Return the amount and the payee of a signed payment."""
     legs = own_legs(decode(raw))
     if len(legs) != 1:
@@ -247,25 +357,26 @@ def _decode_amount_and_payee(raw: bytes) -> tuple[Amount, bytes]:
     return Amount(legs[0].asset, legs[0].amount_minor), legs[0].creditor
 
 
-def _status_for_used_id(
-    earlier: EarlierTransaction, amount: Amount | Verdict, payee: bytes | None
-) -> Verdict:
-    """Return the status to report for a message whose payment id an earlier ledger payment has
-    already used.
-
-    The payee directory may have changed since, so a different payee does not prove that it was a
-    different payment.
-    """
-    if not earlier.verdict.is_final:
-        return earlier.verdict
-    requested = None if isinstance(amount, Verdict) else (amount.currency, amount.minor)
-    if requested != (earlier.asset, earlier.amount_minor):
-        return _OTHER_PAYMENT
-    if payee == earlier.payee or earlier.verdict.status != SETTLED:
-        return earlier.verdict
-    account = (earlier.payee or b"").hex()
-    text = (
-        f"Do not pay again: this UETR and amount have settled to {account}. The payee directory "
-        "does not list that account for this payee."
+def _get_leg(
+    route: Route | Verdict, amount: Amount | Verdict
+) -> tuple[Amount | None, bytes | None]:
+    return (
+        amount if isinstance(amount, Amount) else None,
+        route.payee if isinstance(route, Route) else None,
     )
-    return Verdict(PENDING, None, text)
+
+
+def _is_ended_payment(lookup: Lookup) -> bool:
+    return isinstance(lookup, PaymentUse) and get_id_status(lookup).is_final
+
+
+def _has_signed(row: message_store.MessageRow, lookup: Lookup) -> bool:
+    """Return whether the ledger has the payment that was signed for a stored message."""
+    if row.signed is None or not isinstance(lookup, PaymentUse):
+        return False
+    if _decode_leg(row.signed) != (lookup.amount, lookup.payee):
+        return False
+    own = decode(row.signed)
+    if lookup.commitment:
+        return lookup.commitment == get_payment_reference(own)
+    return lookup.receipt is not None and lookup.receipt.valid_until_ms == own.valid_until_ms

@@ -4,7 +4,7 @@ A resent message is evidence only if it is the one that was paid. Its amount and
 and the payee's bank must acknowledge it with the commitment that the payment carries.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from sqlalchemy import Connection
@@ -16,13 +16,14 @@ from tallystick.network.wire.transactions import Instruction, Leg, Payment
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.database.store import customer_payments
 from tallystick.services.iso.payment.customer_check import CustomerCheck, OutgoingPayment
-from tallystick.services.iso.payment.duplicate_check import EarlierTransaction
 from tallystick.services.iso.payment.ledger_status import LedgerStatus
 from tallystick.services.iso.payment.payment_records import store_records
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, Route
 from tallystick.services.iso.payment.payment_signer import SigningTerms
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.services.iso.screening.screener import MessageScreening
+from tallystick.services.iso.status.comparison import get_id_status
+from tallystick.services.iso.status.lookups import Lookups, PaymentUse, Settlement, get_receipt
 from tallystick.wallet.client import Wallet
 
 
@@ -35,19 +36,18 @@ class LostRecords:
     customers: CustomerCheck
     screening: MessageScreening
 
-    async def recover(
-        self, payments: Sequence[PaymentWithRow], used: Mapping[bytes, EarlierTransaction]
-    ) -> None:
+    async def recover(self, payments: Sequence[PaymentWithRow], lookups: Lookups) -> None:
         """Store what is missing for those of these payments that are held, queued or settled."""
         if self.customers.limits.limits:
-            await self._count_settled(payments, used)
+            await self._count_settled(payments, lookups)
         database = self.customers.books.database
-        ids = [row.key for row, _ in payments if used[row.key].verdict.is_waiting]
+        ids = [row.key for row, _ in payments if get_id_status(lookups[row.key]).is_waiting]
         lost_ids = await database.read(self._find_lost_ids, ids) if ids else set()
         lost = [payment for payment in payments if payment[0].key in lost_ids]
         matching = []
         for row, message, route, amount in await self.statuses.resolve_payments(lost):
-            interim = used[row.key].interim
+            receipt = get_receipt(lookups[row.key])
+            interim = receipt.interim if receipt else None
             raw = row.signed or (None if interim is None else interim.receipt.transaction)
             if not (raw and isinstance(route, Route) and isinstance(amount, Amount)):
                 continue
@@ -66,17 +66,19 @@ class LostRecords:
                 store_records, self.screening, self.wallet.account, verified
             )
 
-    async def _count_settled(
-        self, payments: Sequence[PaymentWithRow], used: Mapping[bytes, EarlierTransaction]
-    ) -> None:
-        times = {id_: use.verdict.settled_ms for id_, use in used.items() if use.verdict.settled_ms}
+    async def _count_settled(self, payments: Sequence[PaymentWithRow], lookups: Lookups) -> None:
+        uses = {id_: use for id_, use in lookups.items() if isinstance(use, PaymentUse)}
+        times = {
+            id_: use.outcome.time_ms
+            for id_, use in uses.items()
+            if isinstance(use.outcome, Settlement)
+        }
         settled = [item for item in payments if item[0].key in times and not item[0].signed]
         exponents = self.wallet.terms.exponents
         if outgoing := [
             OutgoingPayment(row.key, message, amount, exponents[amount.currency], may_hold=False)
             for row, message, _, amount in await self.statuses.resolve_payments(settled)
-            if isinstance(amount, Amount)
-            and (amount.currency, amount.minor) == (used[row.key].asset, used[row.key].amount_minor)
+            if isinstance(amount, Amount) and amount == uses[row.key].amount
         ]:
             await self.customers.count_settled(self.wallet.account, outgoing, times)
 

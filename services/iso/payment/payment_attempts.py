@@ -6,7 +6,7 @@ attempt's id only after the ledger has proven that every earlier attempt was rej
 one attempt can settle.
 
 A payment's transaction does not contain its value date. Before such a rejection is reported, a
-marker records the date (`build_payment_status_report.missed_date_id`). A rejected message therefore
+marker records the date (`status.markers.MissedDate`). A rejected message therefore
 stays with its own attempt after a restore, and is never mistaken for the next one.
 """
 
@@ -19,42 +19,36 @@ from typing import Final, NamedTuple
 from sqlalchemy import Connection
 
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX, next_attempt_id
+from tallystick.network.proofs.uetr_ids import next_attempt_id
 from tallystick.services.database.store.payment_traces import copy_trace
 from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.messages.execution_dates import value_date
 from tallystick.services.iso.messages.message_ids import (
-    deduplication_hash,
     derive_conflict_key,
     derive_message_key,
     get_uetr,
+    has_same_content,
     list_message_keys,
 )
-from tallystick.services.iso.messages.payment_status import (
-    DUPLICATE_UETR,
-    Verdict,
-    gateway_rejection_status,
-)
-from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, EarlierTransaction
-from tallystick.services.iso.payment.fingerprints import load_fingerprints, match_settled_payment
-from tallystick.services.iso.payment.ledger_status import LedgerStatus
+from tallystick.services.iso.messages.payment_status import Verdict
+from tallystick.services.iso.messages.transaction_ids import lacks_uetr
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
+from tallystick.services.iso.payment.ledger_status import Candidate, LedgerStatus
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
+from tallystick.services.iso.payment.step_plan import StepPlan, plan_steps
+from tallystick.services.iso.payment.transaction_claims import TransactionClaims
+from tallystick.services.iso.status.claims import Standing, classify_claim
+from tallystick.services.iso.status.comparison import Evidence, Rival, get_id_status
+from tallystick.services.iso.status.lookups import Lookup, Unknown, Unused
+from tallystick.services.iso.status.next_step import Action, Facts, Holder
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.stored_messages import decrypt_messages
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.connections import Database
 
-REUSED_UETR: Final = gateway_rejection_status(
-    DUPLICATE_UETR,
-    "An earlier message with this UETR had different content and may have settled. Do not pay "
-    "again. Request its status with a pacs.028.",
-)
-_DATE_NOT_LATER: Final = gateway_rejection_status(
-    DUPLICATE_UETR,
-    "An earlier message with this UETR missed its value date. A new attempt needs a later value "
-    f"date, and a UETR has at most {ATTEMPTS_MAX} attempts.",
-)
+_HOLDERS: Final = {State.RELEASED: Holder.UNSIGNED, State.ENDED: Holder.ANSWERED}
+"""In any other state, the holder can neither be replaced nor disregarded."""
 
 
 class Attempt(NamedTuple):
@@ -63,8 +57,7 @@ class Attempt(NamedTuple):
     id: bytes
     holder: message_store.MessageRow | None
     """The stored message that has this id as its key."""
-    has_missed_date: bool
-    use: EarlierTransaction | None
+    lookup: Lookup
 
 
 @dataclass(slots=True)
@@ -92,6 +85,7 @@ class PaymentAttempts:
     _database: Database
     _vault: Vault
     _statuses: LedgerStatus
+    _claims: TransactionClaims
 
     async def assign(
         self, payments: Sequence[PaymentWithRow], rejections: StatusesByMessage
@@ -105,26 +99,78 @@ class PaymentAttempts:
         """
         attempts = await self._find_attempts(payments)
         result = Assignments()
-        conflicts: dict[int, Attempt] = {}
+        displaced = []
         for row, message in payments:
             if (attempt := attempts.get(row.number)) is None:
                 continue
-            # A message that conflicted at intake gets the first id only if that cannot be paid.
-            may_take_id = attempt.has_missed_date or attempt.id != derive_message_key(message)
             if attempt.id == row.key:
                 result.rejections[row.number] = rejections[row.number]
             elif attempt.holder is not None and attempt.holder.number == row.number:
                 continue  # another instance has moved it
-            elif attempt.holder is None and may_take_id:
-                if await self._change_message_key(row, message, attempt.id):
-                    moved = replace(row, key=attempt.id, state=State.RELEASED, signed=None)
-                    result.moved.append((moved, message))
-            elif await self._assign_conflict_key(row, message, attempt.holder):
-                if await self._replace_holder(row, message, attempt):
-                    continue  # the next pass answers both
-                conflicts[row.number] = attempt
-        result.rejections |= await self._resolve_conflicts(conflicts, payments)
+            elif attempt.holder is None or await self._assign_conflict_key(
+                row, message, attempt.holder
+            ):
+                displaced.append((row, message))
+        plan = await self._plan_steps(displaced, attempts)
+        for row, message in plan.actions[Action.TAKE_ID]:
+            id_, holder, _ = attempts[row.number]
+            if holder is not None:
+                await self._replace_holder(row, holder)  # the next pass answers both
+            elif await self._change_message_key(row, message, id_):
+                moved = replace(row, key=id_, state=State.RELEASED, signed=None)
+                result.moved.append((moved, message))
+        answers = plan.answers | await self._record_refusals(plan.refusals, attempts)
+        for row, message in displaced:
+            verdict = answers.get(row.number)
+            if verdict and verdict.is_final and await self._assign_conflict_key(row, message, None):
+                result.rejections[row.number] = verdict
         return result
+
+    async def _plan_steps(
+        self, payments: Sequence[PaymentWithRow], attempts: Mapping[int, Attempt]
+    ) -> StepPlan:
+        """Gather the facts about messages that lack their attempts' ids, and decide their steps."""
+        candidates = []
+        for row, message in payments:
+            id_, _, lookup = attempts[row.number]
+            candidates.append(Candidate(row, message, id_, Evidence(lookup, rival=Rival.STORED)))
+        evidence = await self._statuses.gather_evidence(candidates)
+        facts = {}
+        for row, message in payments:
+            id_, holder, _ = attempt = attempts[row.number]
+            facts[row.number] = Facts(
+                evidence[row.number],
+                holder=_HOLDERS.get(holder.state, Holder.SIGNED) if holder else Holder.NONE,
+                is_later_attempt=id_ != derive_message_key(message),
+                standing=await self._fetch_standing(message, attempt),
+            )
+        return plan_steps(payments, facts)
+
+    async def _fetch_standing(self, message: Message, attempt: Attempt) -> Standing | Verdict:
+        """Return the standing of a message whose `TxId` an answered, unpaid holder must share."""
+        is_answered = attempt.holder is not None and attempt.holder.state is State.ENDED
+        is_unpaid = isinstance(attempt.lookup, Unused) and attempt.id == derive_message_key(message)
+        if not (is_answered and is_unpaid and lacks_uetr(message)):
+            return Standing.UNRELATED
+        (claim,) = (await self._claims.find_claims([get_uetr(message) or ""])).values()
+        return claim if isinstance(claim, Verdict) else classify_claim(claim, message)
+
+    async def _record_refusals(
+        self, refusals: Sequence[tuple[PaymentWithRow, Verdict]], attempts: Mapping[int, Attempt]
+    ) -> StatusesByMessage:
+        """Use up the ids of these messages' attempts, and return the statuses that follow."""
+        if not refusals:
+            return {}
+        lookups = await self._refusals.reject_unused_ids(
+            {attempts[row.number].id: verdict for (row, _), verdict in refusals}
+        )
+        payments, ended = [], {}
+        for (row, message), _ in refusals:
+            id_, holder, _ = attempts[row.number]
+            if not get_id_status(lookups[id_]).has_missed_date:  # or it may be the next attempt
+                payments.append((row, message))
+                ended[row.number] = Attempt(id_, holder, lookups[id_])
+        return (await self._plan_steps(payments, ended)).answers
 
     async def _find_attempts(self, payments: Sequence[PaymentWithRow]) -> dict[int, Attempt]:
         """Return each message's attempt by message number, omitting those that are not known yet.
@@ -136,20 +182,22 @@ class PaymentAttempts:
         while candidates:
             messages = {id_: message for id_, _, message in reversed(candidates)}
             holders = await self._database.read(message_store.find_messages, messages)
-            used = await self._before.find_earlier_transactions(list(messages))
-            missed = {id_: messages[id_] for id_ in used if used[id_].verdict.has_missed_date}
+            lookups = await self._before.look_up(list(messages))
+            missed = {
+                id_: messages[id_]
+                for id_ in messages
+                if get_id_status(lookups[id_]).has_missed_date
+            }
             dates = await self._record_missed_value_dates(missed, holders)
             next_candidates = []
             for id_, row, message in candidates:
-                if (id_ in used and used[id_].is_unknown) or (id_ in missed and id_ not in dates):
+                if isinstance(lookups[id_], Unknown) or (id_ in missed and id_ not in dates):
                     continue
                 is_later = id_ in dates and value_date(message) > dates[id_]
                 if is_later and get_uetr(message) and (next_id := next_attempt_id(id_)):
                     next_candidates.append((bytes(next_id), row, message))
                 else:
-                    attempts[row.number] = Attempt(
-                        id_, holders.get(id_), id_ in missed, used.get(id_)
-                    )
+                    attempts[row.number] = Attempt(id_, holders.get(id_), lookups[id_])
             candidates = next_candidates
         return attempts
 
@@ -188,27 +236,19 @@ class PaymentAttempts:
         return False  # its response needs the new key, so it is rejected in the next pass
 
     async def _replace_holder(
-        self, row: message_store.MessageRow, message: Message, attempt: Attempt
-    ) -> bool:
-        """Give a message its attempt's id if the payee's bank confirms that it was the one paid.
-        The unanswered message that has taken the id since a restore becomes the conflicting one.
-        """
-        holder, use = attempt.holder, attempt.use
-        if not (holder and holder.state is State.RELEASED and use):
-            return False
+        self, row: message_store.MessageRow, holder: message_store.MessageRow
+    ) -> None:
+        """Give a message the key of an unanswered one, which becomes the conflicting message."""
         (other,) = await self._decrypt_messages([holder])
-        if other is None or await self._statuses.is_confirmed((holder, other), use):
-            return False
-        if not await self._statuses.is_confirmed((replace(row, key=attempt.id), message), use):
-            return False
+        if other is None:
+            return
         conflict_key = derive_conflict_key(derive_message_key(other), other)
 
-        def change_keys(connection: Connection) -> bool:
+        def change_keys(connection: Connection) -> None:
             message_store.change_key(connection, holder, conflict_key)
-            new_holder = message_store.change_key(connection, row, attempt.id)
-            return new_holder is not None and new_holder.number == row.number
+            message_store.change_key(connection, row, holder.key)
 
-        return await self._database.write_durably(change_keys)
+        await self._database.write_durably(change_keys)
 
     async def _change_message_key(
         self, row: message_store.MessageRow, message: Message, key: bytes
@@ -226,40 +266,10 @@ class PaymentAttempts:
     ) -> bool:
         """Delete a copy that the intake missed because its original was being moved."""
         (original,) = await self._decrypt_messages([holder])
-        is_copy = original is not None and deduplication_hash(original) == deduplication_hash(
-            message
-        )
+        is_copy = original is not None and has_same_content(original, message)
         if is_copy and holder.state is not State.CHECKED:
             await self._database.write_durably(message_store.delete_open_message, row)
         return is_copy
-
-    async def _resolve_conflicts(
-        self, conflicts: Mapping[int, Attempt], payments: Sequence[PaymentWithRow]
-    ) -> StatusesByMessage:
-        """Return AM05 for each message whose attempt has a final outcome on the ledger.
-
-        Until then, a restored database could mistake the message for the attempt's first one, and
-        the attempt could still miss its value date. The message that was paid gets ACSC, even if
-        another has taken its key since a restore.
-        """
-        ended_attempts = {
-            number: attempt
-            for number, attempt in conflicts.items()
-            if attempt.holder is None or attempt.holder.state is State.ENDED
-        }
-        transactions = await self._refusals.reject_unused_ids(
-            {attempt.id: REUSED_UETR for attempt in ended_attempts.values()}
-        )
-        transactions = await load_fingerprints(self._before, transactions)
-        rejections: dict[int, Verdict] = {}
-        messages = {row.number: message for row, message in payments}
-        for number, attempt in ended_attempts.items():
-            outcome = transactions[attempt.id].verdict
-            if match_settled_payment(self._vault, messages[number], transactions[attempt.id]):
-                rejections[number] = outcome
-            elif outcome.is_final and outcome.has_missed_date == attempt.has_missed_date:
-                rejections[number] = _DATE_NOT_LATER if attempt.has_missed_date else REUSED_UETR
-        return rejections
 
     async def _decrypt_messages(
         self, rows: Sequence[message_store.MessageRow]

@@ -2,7 +2,7 @@
 duplicates.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -24,6 +24,8 @@ from tallystick.services.database.visibility import Viewer
 
 SAME_ID_MAX = 100
 """Maximum number of payments read for one id. Different accounts may use the same id."""
+MARKER_LEAD_BLOCKS_MAX = 4
+"""How many blocks before a payment a marker counts as submitted with it."""
 _ID_UNUSED_REASONS = (RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS, RejectReason.ID_TAKEN)
 """A transaction that is rejected for one of these reasons does not use its id."""
 
@@ -149,6 +151,30 @@ def find_indexed_use(snapshot: ReadSnapshot, account: bytes, id_: bytes) -> IdUs
         .limit(1)
     ).one_or_none()
     return None if row is None else IdUse(*row)
+
+
+def find_accompanying_note(
+    snapshot: ReadSnapshot, account: bytes, id_: bytes, prefixes: Collection[bytes]
+) -> bytes | None:
+    """Return the note with one of these prefixes that an account recorded just before its
+    payment `id_`. Return None if there is none, or if the account has recorded different ones.
+    """
+    if (payment := find_indexed_use(snapshot, account, id_)) is None:
+        return None
+    payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts.c
+    ranges = (payments.request.between(start, start.ljust(32, b"\xff")) for start in prefixes)
+    # With the account in the condition, the database could start from all of its markers.
+    rows = snapshot.connection.execute(
+        select(payments.request, payments.position, accounts.account)
+        .where(or_(*ranges), accounts.number == payments.payer)
+        .limit(SAME_ID_MAX)
+    ).all()
+    markers = [row for row in rows if row.account == account]
+    notes: set[bytes] = {marker.request for marker in markers}
+    height = decode_position(payment.position).height
+    distances = (height - decode_position(marker.position).height for marker in markers)
+    is_near = any(0 <= distance <= MARKER_LEAD_BLOCKS_MAX for distance in distances)
+    return notes.pop() if is_near and len(notes) == 1 and len(rows) < SAME_ID_MAX else None
 
 
 def select_possibly_used_ids(

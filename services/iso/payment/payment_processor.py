@@ -24,14 +24,15 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Return
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.database.store.approvals import StoredApproval
 from tallystick.services.database.store.customer_payments import add_customer_payments
+from tallystick.services.iso.delivery.first_copy import parse_conflict
 from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundPayment, SendResults
 from tallystick.services.iso.messages.bank_codes import is_same_bank
 from tallystick.services.iso.messages.payment_status import (
     AWAITS_APPROVAL,
     BANK_UNREACHABLE,
+    DUPLICATE_UETR,
     HELD,
     PENDING,
     Verdict,
@@ -42,7 +43,7 @@ from tallystick.services.iso.payment.approval_requests import PaymentApprovals, 
 from tallystick.services.iso.payment.approval_stage import ApprovalStage
 from tallystick.services.iso.payment.customer_check import CustomerCheck
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
-from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, EarlierTransaction
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.early_payments import should_accept_early
 from tallystick.services.iso.payment.file_claims import FileClaims
 from tallystick.services.iso.payment.instant_payments import InstantPayments
@@ -63,9 +64,14 @@ from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.returns import ReturnReserver, may_omit_message
 from tallystick.services.iso.payment.routed_payment import RoutedPayment, verify_evidence
+from tallystick.services.iso.payment.step_plan import Obstructed, plan_obstructed, plan_steps
 from tallystick.services.iso.payment.transaction_claims import TransactionClaims
 from tallystick.services.iso.payment.value_dates import ValueDates
 from tallystick.services.iso.screening.screener import MessageScreening
+from tallystick.services.iso.status.comparison import get_id_status
+from tallystick.services.iso.status.lookups import Lookup, Lookups, MarkerUse, PaymentUse, Unused
+from tallystick.services.iso.status.markers import Claim
+from tallystick.services.iso.status.next_step import Action, Facts, PeerConflict
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import Row
 from tallystick.services.sql.connections import Database
@@ -167,7 +173,7 @@ class PaymentProcessor:
         payments = [await self._ledger.signing.apply_schedule(item, lookup_ms) for item in payments]
         never_signed = [(row, message) for row, message in payments if row.signed is None]
         # Only reads overlap with the claims: a message that loses its claim must have no effect.
-        (used, stopped), approvals, routes = await asyncio.gather(
+        (lookups, claims), approvals, routes = await asyncio.gather(
             self._check_ids(payments, never_signed),
             self._ledger.approvals.load([row.key for row, _ in payments]),
             self._route_in_advance(never_signed),
@@ -175,7 +181,7 @@ class PaymentProcessor:
         digests = {
             row.number: approvals[row.key].digest for row, _ in payments if row.key in approvals
         }
-        steps = self._advance_payments(payments, used, stopped, approvals, routes, lookup_ms)
+        steps = self._advance_payments(payments, lookups, claims, approvals, routes, lookup_ms)
         async with aclosing(steps) as reports:
             async for verdicts in reports:
                 await self._ledger.approvals.close(
@@ -190,11 +196,9 @@ class PaymentProcessor:
 
     async def _check_ids(
         self, payments: Sequence[PaymentWithRow], unsigned: Sequence[PaymentWithRow]
-    ) -> tuple[dict[bytes, EarlierTransaction], StatusesByMessage]:
-        ids = self.transaction_claims.list_ids(unsigned)
-        used = await self.statuses.find_earlier_transactions(payments, ids)
-        lookups = {id_: used.get(id_) for id_ in ids}
-        return used, await self.transaction_claims.find_stopped(unsigned, lookups)
+    ) -> tuple[dict[bytes, Lookup], dict[int, Claim | Verdict]]:
+        lookups = await self.statuses.look_up(payments, self.transaction_claims.list_ids(unsigned))
+        return lookups, await self.transaction_claims.claim(unsigned, lookups)
 
     async def _route_in_advance(
         self, payments: Sequence[PaymentWithRow]
@@ -207,38 +211,37 @@ class PaymentProcessor:
     async def _advance_payments(
         self,
         payments: Sequence[PaymentWithRow],
-        used: dict[bytes, EarlierTransaction],
-        stopped: StatusesByMessage,
+        lookups: dict[bytes, Lookup],
+        claims: Mapping[int, Claim | Verdict],
         approvals: Mapping[bytes, StoredApproval],
         routes: Mapping[int, ResolvedPayment],
         lookup_ms: int,
     ) -> AsyncGenerator[StatusesByMessage, None]:
-        if stopped:
-            yield stopped
-            payments = [payment for payment in payments if payment[0].number not in stopped]
-        on_ledger, unsigned, signed, unapproved = [], [], [], []
-        for row, message in payments:
-            earlier = used.get(row.key)
-            if earlier is not None and not (earlier.is_unknown and row.signed):
-                on_ledger.append((row, message))
-            elif row.signed is None:
-                approval = approvals.get(row.key)
-                if approval and (verdict := status_for_approval(approval, lookup_ms)):
-                    unapproved.append(((row, message), verdict))
-                else:
-                    unsigned.append((row, message))
-            elif earlier is None and not self._has_our_signature(row.signed):
-                await self._database.write_durably(
-                    message_store.discard_signed_transaction, row.number, row.signed, lookup_ms
-                )
-                unsigned.append((replace(row, signed=None), message))
-            else:
-                signed.append((row, message))
-        if on_ledger:
-            used |= await self._value_dates.revoke_for_withdrawn_dates(on_ledger, used, lookup_ms)
-            yield await self.resolve_used_id_statuses(on_ledger, used)
-        if blocked := await self._ledger.claims.claim_msg_ids(unsigned):
-            yield blocked
+        forms = self.transaction_claims.forms.history
+        facts = await self.statuses.gather_facts(payments, lookups, claims, declared_forms=forms)
+        on_ledger = [payment for payment in payments if _is_on_ledger(facts[payment[0].number])]
+        if revoked := await self._value_dates.revoke_for_withdrawn_dates(
+            on_ledger, lookups, lookup_ms
+        ):
+            lookups |= revoked
+            facts |= await self.statuses.gather_facts(on_ledger, lookups, claims)
+        for row, _ in payments:
+            if approval := approvals.get(row.key):
+                obstacle = status_for_approval(approval, lookup_ms)
+                facts[row.number] = replace(facts[row.number], obstacle=obstacle)
+        plan = plan_steps(payments, facts)
+        unsigned, signed = plan.actions[Action.PAY], plan.actions[Action.SUBMIT]
+        for row, message in plan.actions[Action.SIGN_AGAIN]:
+            await self._database.write_durably(
+                message_store.discard_signed_transaction, row.number, row.signed or b"", lookup_ms
+            )
+            unsigned.append((replace(row, signed=None), message))
+        if plan.answers:
+            yield plan.answers | await self._annotate_statuses(on_ledger, plan.answers)
+        blocked = await self._ledger.claims.claim_msg_ids(unsigned)
+        stopped = [
+            (item, blocked[item[0].number]) for item in unsigned if item[0].number in blocked
+        ]
         unsigned = [payment for payment in unsigned if payment[0].number not in blocked]
         routed, refusals = await self._route_payments(unsigned, routes, lookup_ms)
         by_bank = await self._approval_stage.apply(routed, approvals, refusals)
@@ -249,9 +252,9 @@ class PaymentProcessor:
             self._send_payments_to_bank(bank, bank_payments, lookup_ms, report)
             for bank, bank_payments in by_bank.items()
         ]
-        jobs.append(self._report_unpaid([*refusals, *unapproved], lookup_ms, report))
+        jobs.append(self._report_unpaid([*stopped, *refusals, *plan.refusals], lookup_ms, report))
         jobs.append(self._ledger.instant.submit(self._submitter, signed, report))
-        jobs.append(self._lost.recover(on_ledger, used))
+        jobs.append(self._lost.recover(on_ledger, lookups))
         task = asyncio.create_task(_run_concurrently(jobs))
         task.add_done_callback(lambda _: reports.put_nowait(None))
         try:
@@ -264,23 +267,30 @@ class PaymentProcessor:
     async def status(self, payment: PaymentWithRow) -> Verdict | None:
         """Return a payment's status, or None if its id is unused and it awaits no approval."""
         row, _ = payment
-        if used := await self.statuses.find_earlier_transactions([payment]):
-            return (await self.resolve_used_id_statuses([payment], used))[row.number]
+        lookups = await self.statuses.look_up([payment])
+        if not isinstance(lookups[row.key], Unused):
+            return (await self.resolve_used_id_statuses([payment], lookups))[row.number]
         approval = (await self._ledger.approvals.load([row.key])).get(row.key)
         verdict = approval and status_for_approval(approval, self._wallet.now_ms())
-        return AWAITS_APPROVAL if verdict is AWAITS_APPROVAL else None
+        return verdict if verdict and verdict.is_waiting else None
 
     async def fetch_status_by_id(self, row: message_store.MessageRow) -> Verdict | None:
         """Return the status of an unreadable payment, or None if its id is unused."""
-        used = await self._ledger.before.find_earlier_transactions([row.key])
-        verdicts = {row.number: used[row.key].verdict} if used else {}
+        lookup = (await self._ledger.before.look_up([row.key]))[row.key]
+        verdicts = {} if isinstance(lookup, Unused) else {row.number: get_id_status(lookup)}
         return (await self._withhold([(row, None)], verdicts)).get(row.number)
 
     async def resolve_used_id_statuses(
-        self, payments: Sequence[PaymentWithRow], used: Mapping[bytes, EarlierTransaction]
+        self, payments: Sequence[PaymentWithRow], lookups: Lookups
     ) -> StatusesByMessage:
         """Return the statuses of payments whose ids are used on the ledger."""
-        verdicts = await self.statuses.resolve_statuses(payments, used)
+        verdicts = await self.statuses.resolve_statuses(payments, lookups)
+        return await self._annotate_statuses(payments, verdicts)
+
+    async def _annotate_statuses(
+        self, payments: Sequence[PaymentWithRow], verdicts: StatusesByMessage
+    ) -> StatusesByMessage:
+        """Withhold the rejections that await screening, and warn of deadlines."""
         verdicts = await self._withhold(payments, verdicts)
         now_ms = self._wallet.now_ms()
         return {
@@ -296,13 +306,6 @@ class PaymentProcessor:
         if ledger.instant.is_instant(message):  # its value date plays no part
             return True
         return await should_accept_early(ledger.signing, ledger.before, self._database, message)
-
-    def _has_our_signature(self, raw: bytes) -> bool:
-        """Return whether a stored transaction was signed with the gateway's current key."""
-        signer = self._wallet.signer
-        return signer is not None and any(
-            witness.key == signer.key for witness in decode(raw).witnesses
-        )
 
     async def _route_payments(
         self,
@@ -377,17 +380,17 @@ class PaymentProcessor:
         return accepted
 
     async def _report_unpaid(
-        self, stopped: Sequence[tuple[PaymentWithRow, Verdict]], lookup_ms: int, report: Report
+        self, stopped: Sequence[Obstructed], lookup_ms: int, report: Report
     ) -> None:
         """Report why payments were not made. A final rejection is first recorded on the ledger."""
         if not stopped:
             return
-        report({row.number: verdict for (row, _), verdict in stopped if not verdict.is_final})
-        final = [(payment, verdict) for payment, verdict in stopped if verdict.is_final]
-        used = await self._ledger.refusals.record(
-            {row.key: verdict for (row, _), verdict in final}, lookup_ms
+        plan = plan_obstructed(stopped)
+        report(plan.answers)
+        lookups = await self._ledger.refusals.record(
+            {row.key: verdict for (row, _), verdict in plan.refusals}, lookup_ms
         )
-        report(await self.statuses.resolve_statuses([payment for payment, _ in final], used))
+        report(await self.statuses.resolve_statuses([item for item, _ in plan.refusals], lookups))
 
     async def _send_payments_to_bank(
         self, bank: int, routed: Sequence[RoutedPayment], lookup_ms: int, report: Report
@@ -424,15 +427,16 @@ class PaymentProcessor:
 
         One that needs approval is only signed. The other steps follow its approval.
         """
-        stopped = list(blocked)
+        stopped: list[Obstructed] = list(blocked)
         delivered, failed, postponed_ids = [], [], []
         for payment in ready:
             result = results.get(payment.row.key)
             if isinstance(result, DeliveryFailure) and not may_omit_message(payment):
-                verdict = self._status_for_delivery_failure(payment.row, result)
-                stopped.append(((payment.row, payment.message), verdict))
+                obstacle = self._explain_delivery_failure(payment.row, result)
+                stopped.append(((payment.row, payment.message), obstacle))
                 failed.append(payment)
-                postponed_ids += [] if verdict.is_final else [payment.row.key]
+                if isinstance(obstacle, Verdict) and not obstacle.is_final:
+                    postponed_ids.append(payment.row.key)
             elif not isinstance(result, Row):
                 delivered.append(payment)
             else:
@@ -497,10 +501,13 @@ class PaymentProcessor:
             messages.append(message)
         return messages
 
-    def _status_for_delivery_failure(
+    def _explain_delivery_failure(
         self, row: message_store.MessageRow, failure: DeliveryFailure
-    ) -> Verdict:
-        """Return the status of a payment whose message was not delivered to the payee's bank."""
+    ) -> Verdict | PeerConflict:
+        """Return the obstacle to a payment whose message was not delivered to the payee's bank."""
+        if failure.code == DUPLICATE_UETR:
+            conflict = parse_conflict(failure.message)
+            return PeerConflict(conflict is None or conflict.is_paid, failure.message)
         if failure.is_final:
             return gateway_rejection_status(failure.code, failure.message)
         if self._submitter.is_overdue(row):
@@ -510,6 +517,12 @@ class PaymentProcessor:
         return Verdict(
             PENDING, None, f"The payee's bank has not accepted the message yet: {failure.message}"
         )
+
+
+def _is_on_ledger(facts: Facts) -> bool:
+    """Return whether a transaction has a message's id, and no claim names another message."""
+    is_used = isinstance(facts.evidence.lookup, MarkerUse | PaymentUse)
+    return is_used and facts.is_free_of_claims
 
 
 async def _run_concurrently(jobs: Sequence[Coroutine[object, object, None]]) -> None:

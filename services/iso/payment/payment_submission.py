@@ -21,11 +21,14 @@ from tallystick.services.iso.messages.payment_status import (
 )
 from tallystick.services.iso.payment.approval_requests import PaymentApprovals
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
-from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, status_for_outcome
-from tallystick.services.iso.payment.fingerprints import compute_fingerprints, derive_marker_id
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, convert_outcome
+from tallystick.services.iso.payment.fingerprints import compute_fingerprints
 from tallystick.services.iso.payment.ledger_status import LedgerStatus
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, Report, StatusesByMessage
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
+from tallystick.services.iso.status.comparison import Evidence, compare_message
+from tallystick.services.iso.status.lookups import PaymentUse
+from tallystick.services.iso.status.markers import Fingerprint
 from tallystick.services.iso.store import message_store
 from tallystick.services.sql.connections import Database
 from tallystick.wallet.client import Wallet
@@ -107,15 +110,15 @@ class PaymentSubmitter:
 
     async def _sign_fingerprints(self, payments: Sequence[PaymentWithRow]) -> list[Signed]:
         """Return a marker for each payment whose message no other bank may be able to confirm."""
-        notes = {}
+        markers = []
         for row, message in payments:
             payment = decode(row.signed or b"")
             is_approved_transfer = isinstance(payment, Transfer) and len(payment.witnesses) > 1
             if payment.payload_root == ZERO or is_approved_transfer:
-                id_ = derive_marker_id(row.key, payment.valid_until_ms)
-                notes[id_] = compute_fingerprints(self.statuses.vault, message)[0]
+                fingerprint = compute_fingerprints(self.statuses.vault, message)[0]
+                markers.append(Fingerprint(row.key, payment.valid_until_ms, fingerprint))
         sign, now_ms = self.refusals.sign_markers, self.wallet.now_ms()
-        return await run_batch_signing(self.wallet.signer, sign, notes, now_ms) if notes else []
+        return await run_batch_signing(self.wallet.signer, sign, markers, now_ms) if markers else []
 
     def _decode_signed_payments(self, payments: Sequence[PaymentWithRow]) -> list[Signed]:
         return [decode_signed(row.signed or b"", self.wallet.digester) for row, _ in payments]
@@ -161,16 +164,16 @@ class PaymentSubmitter:
             elif decline := await self.wallet.explain_decline(outcome):
                 verdicts[row.number] = bank_decline_status(decline)
             else:
-                verdicts[row.number] = status_for_outcome(outcome)
+                evidence = Evidence(PaymentUse(convert_outcome(outcome)), is_own_transaction=True)
+                verdicts[row.number] = compare_message(evidence).verdict
         too_late = gateway_rejection_status(
             TOO_LATE, "The payment did not reach the ledger in time."
         )
         used = await self.refusals.reject_unused_ids(
             {row.key: refusals.get(row.key, too_late) for row, _ in abandoned}
         )
-        used |= await self.before.find_earlier_transactions([row.key for row, _ in duplicates])
-        on_ledger = [payment for payment in (*abandoned, *duplicates) if payment[0].key in used]
-        return verdicts | await self.statuses.resolve_statuses(on_ledger, used)
+        used |= await self.before.look_up([row.key for row, _ in duplicates])
+        return verdicts | await self.statuses.resolve_statuses([*abandoned, *duplicates], used)
 
     async def _sign_again_for_approval(self, row: message_store.MessageRow) -> bool:
         """Discard a transaction that was refused for its signatures, if the payment can await

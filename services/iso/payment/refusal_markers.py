@@ -7,7 +7,7 @@ id is still in flight, for example from a process whose database was lost, the l
 comes first.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import date
@@ -15,22 +15,20 @@ from typing import Final
 
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.iso.messages.payment_status import (
-    DATE_WITHDRAWN,
-    RECALLED,
-    Verdict,
-    decode_missed_date,
-    encode_missed_date_note,
-    encode_refusal_note,
-    ledger_rejection_status,
-    missed_date_id,
-)
-from tallystick.services.iso.payment.duplicate_check import (
-    DuplicateCheck,
-    EarlierTransaction,
-    unknown_result,
-)
+from tallystick.services.iso.messages.payment_status import DATE_WITHDRAWN, RECALLED, Verdict
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.pending_cancellation import PendingCanceller
+from tallystick.services.iso.status.comparison import get_id_status
+from tallystick.services.iso.status.lookups import (
+    Lookup,
+    MarkerUse,
+    PaymentUse,
+    Unavailable,
+    Unknown,
+    Unused,
+    get_note,
+)
+from tallystick.services.iso.status.markers import Marker, MissedDate, Refusal
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.marker_transactions import build_marker
 from tallystick.wallet.core.outcomes import Interim, Outcome, Rejected
@@ -59,7 +57,7 @@ class RefusalRecorder:
 
     async def record(
         self, refusals: Mapping[bytes, Verdict], lookup_ms: int
-    ) -> dict[bytes, EarlierTransaction]:
+    ) -> dict[bytes, Lookup]:
         """Record each rejection on the ledger under the payment's id, so that the payment can never
         be made. Return the transaction that ended up using each id.
 
@@ -68,21 +66,21 @@ class RefusalRecorder:
             lookup_ms: The time just before that lookup. Deadlines count from it, so that the ledger
                 still reserves any id that was used since.
         """
-        notes = {id_: encode_refusal_note(verdict) for id_, verdict in refusals.items()}
-        return await self._submit_markers(notes, lookup_ms, refusals)
+        markers = [Refusal(id_, verdict.reason or "NARR") for id_, verdict in refusals.items()]
+        return await self._submit_markers(markers, lookup_ms, refusals)
 
     async def reserve_unused_ids(
-        self, notes: Mapping[bytes, bytes], account: AccountId | None = None
-    ) -> dict[bytes, EarlierTransaction]:
-        """Reserve each payment id that is still unused by submitting a placeholder transaction with
-        the given note. Return the transaction that ended up using each id.
+        self, markers: Sequence[Marker], account: AccountId | None = None
+    ) -> dict[bytes, Lookup]:
+        """Submit each marker whose id is unused. Return what ended up using each id, which is never
+        `Unused`.
 
         Pass the gateway's `account` to disregard its former accounts.
         """
         lookup_ms = self._wallet.now_ms()
-        used = await self._duplicate_check.find_earlier_transactions(list(notes), account)
-        unused = {id_: note for id_, note in notes.items() if id_ not in used}
-        return used | await self._submit_markers(unused, lookup_ms, {})
+        lookups = await self._duplicate_check.look_up([marker.id for marker in markers], account)
+        unused = [marker for marker in markers if isinstance(lookups[marker.id], Unused)]
+        return lookups | await self._submit_markers(unused, lookup_ms, {})
 
     async def record_missed_dates(self, dates: Mapping[bytes, date]) -> dict[bytes, date]:
         """Record the value date that each payment has missed, unless one is recorded already.
@@ -90,53 +88,50 @@ class RefusalRecorder:
         Returns:
             The date that the ledger has for each payment id. Unconfirmed ones are omitted.
         """
-        notes = {missed_date_id(id_): encode_missed_date_note(day) for id_, day in dates.items()}
-        markers = await self.reserve_unused_ids(notes)
+        markers = [MissedDate(id_, day) for id_, day in dates.items()]
+        lookups = await self.reserve_unused_ids(markers)
         return {
-            id_: day
-            for id_ in dates
-            if (day := decode_missed_date(markers[missed_date_id(id_)].note))
+            marker.payment_id: day
+            for marker in markers
+            if (day := MissedDate.decode_note(get_note(lookups[marker.id])))
         }
 
     async def _submit_markers(
-        self, notes: Mapping[bytes, bytes], lookup_ms: int, verdicts: Mapping[bytes, Verdict]
-    ) -> dict[bytes, EarlierTransaction]:
-        if not notes:
+        self, markers: Sequence[Marker], lookup_ms: int, verdicts: Mapping[bytes, Verdict]
+    ) -> dict[bytes, Lookup]:
+        if not markers:
             return {}
-        markers = await run_batch_signing(self._wallet.signer, self.sign_markers, notes, lookup_ms)
-        outcomes = await self._wallet.submit_many(markers, timeout_s=RECORD_TIMEOUT_S)
-        results: dict[bytes, EarlierTransaction] = {}
-        duplicate_ids = []
-        for (id_, note), outcome in zip(notes.items(), outcomes, strict=True):
-            reason = outcome.reason if isinstance(outcome, Rejected) else None
+        signed = await run_batch_signing(self._wallet.signer, self.sign_markers, markers, lookup_ms)
+        outcomes = await self._wallet.submit_many(signed, timeout_s=RECORD_TIMEOUT_S)
+        results: dict[bytes, Lookup] = {}
+        taken_ids = []
+        for marker, outcome in zip(markers, outcomes, strict=True):
+            id_, reason = marker.id, outcome.reason if isinstance(outcome, Rejected) else None
             if reason is RejectReason.SAME_ACCOUNT:
-                results[id_] = EarlierTransaction(
-                    verdicts.get(id_) or ledger_rejection_status(reason), note=note
-                )
+                results[id_] = MarkerUse(marker.note, rejection=verdicts.get(id_))
                 continue
             detail = outcome.sentence if isinstance(outcome, WalletError) else str(outcome)
-            results[id_] = unknown_result(
+            results[id_] = Unavailable(
                 f"The ledger has not confirmed the payment's status: {detail}"
             )
             if reason is RejectReason.ID_TAKEN:
-                duplicate_ids.append(id_)
-        look_up = self._duplicate_check.find_earlier_transactions
-        return results | await look_up(duplicate_ids, self._wallet.account)
+                taken_ids.append(id_)
+        winners = await self._duplicate_check.look_up(taken_ids, self._wallet.account)
+        # A validator that is behind still reports a taken id as unused.
+        return results | {id_: use for id_, use in winners.items() if not isinstance(use, Unused)}
 
-    async def reject_unused_ids(
-        self, refusals: Mapping[bytes, Verdict]
-    ) -> dict[bytes, EarlierTransaction]:
+    async def reject_unused_ids(self, refusals: Mapping[bytes, Verdict]) -> dict[bytes, Lookup]:
         """Record a rejection on the ledger for each payment id that is still unused. Return the
         transaction that ended up using each id.
 
         Unlike `record`, this looks the ids up first.
         """
         lookup_ms = self._wallet.now_ms()
-        used = await self._duplicate_check.find_earlier_transactions(list(refusals))
-        unused = {id_: verdict for id_, verdict in refusals.items() if id_ not in used}
-        return used | await self.record(unused, lookup_ms)
+        lookups = await self._duplicate_check.look_up(list(refusals))
+        unused = {id_: refusals[id_] for id_ in refusals if isinstance(lookups[id_], Unused)}
+        return lookups | await self.record(unused, lookup_ms)
 
-    async def cancel(self, id_: bytes) -> EarlierTransaction:
+    async def cancel(self, id_: bytes) -> Lookup:
         """Cancel a payment unless it has already settled, and return the ledger transaction that
         determines its status.
 
@@ -144,43 +139,43 @@ class RefusalRecorder:
         can settle just before its cancellation is executed.
         """
         wallet = self._wallet
-        earlier = (await self.reject_unused_ids({id_: RECALLED}))[id_]
-        if earlier.verdict.is_waiting:
+        use = (await self.reject_unused_ids({id_: RECALLED}))[id_]
+        if isinstance(use, PaymentUse) and get_id_status(use).is_waiting:
             with suppress(WalletError):  # the lookup below reports whether it is still pending
-                held: Outcome | None = earlier.interim
+                held: Outcome | None = use.receipt.interim if use.receipt else None
                 if held is None:
                     held = await wallet.fetch_outcome(wallet.account, PaymentId(id_))
                 if isinstance(held, Interim):
                     await self._canceller.cancel(held, RECORD_TIMEOUT_S)
-            transactions = await self._duplicate_check.find_earlier_transactions([id_])
-            earlier = transactions.get(id_, earlier)
-        if not earlier.has_left_queue or earlier.verdict.has_missed_date:
-            return earlier
+            latest = (await self._duplicate_check.look_up([id_]))[id_]
+            use = use if isinstance(latest, Unused) else latest
+        if not (isinstance(use, PaymentUse) and use.has_left_queue):
+            return use
+        if get_id_status(use).has_missed_date:
+            return use
         # If a missed date were recorded later, the cancelled payment would get another attempt.
-        marker_id = missed_date_id(id_)
-        markers = await self.reserve_unused_ids({marker_id: encode_refusal_note(RECALLED)})
-        date_marker = markers[marker_id]
-        if date_marker.is_unknown:
+        (date_marker,) = (await self.reserve_unused_ids([MissedDate(id_, None)])).values()
+        if isinstance(date_marker, Unknown):
             return date_marker
-        if decode_missed_date(date_marker.note):
-            return replace(earlier, verdict=DATE_WITHDRAWN)
-        return earlier
+        if MissedDate.decode_note(get_note(date_marker)):
+            return replace(use, outcome=DATE_WITHDRAWN)
+        return use
 
-    def sign_markers(self, notes: Mapping[bytes, bytes], lookup_ms: int) -> list[Signed]:
-        """Sign a marker with each id and note. Its validity starts at `lookup_ms`."""
+    def sign_markers(self, markers: Sequence[Marker], lookup_ms: int) -> list[Signed]:
+        """Sign markers. Their validity starts at `lookup_ms`."""
         wallet = self._wallet
         asset = min(wallet.terms.exponents, default="NONE")  # any code is rejected
         drafts = (
             build_marker(
                 wallet.terms,
                 account=wallet.account,
-                id_=PaymentId(id_),
-                note=note,
+                id_=PaymentId(marker.id),
+                note=marker.note,
                 asset=asset,
                 amount_minor=1,
                 now_ms=lookup_ms,
                 valid_for_ms=self._valid_for_ms,
             )
-            for id_, note in notes.items()
+            for marker in markers
         )
         return [wallet.sign(draft) for draft in drafts]

@@ -36,6 +36,9 @@ from tallystick.services.iso.payment.payment_lookup import SettledPayment, find_
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow
 from tallystick.services.iso.payment.refusal_markers import RECORD_TIMEOUT_S
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
+from tallystick.services.iso.status.comparison import get_id_status
+from tallystick.services.iso.status.lookups import MarkerUse, Unknown, Unused
+from tallystick.services.iso.status.markers import ReturnClaim, ReturnReservation
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.marker_transactions import build_marker
 from tallystick.wallet.core.outcomes import Rejected
@@ -64,7 +67,6 @@ def may_omit_message(payment: RoutedPayment) -> bool:
 class _Refunds(NamedTuple):
     """What the validators have under a payment's refund ids."""
 
-    next_id: PaymentId
     used_count: int
     reserved_minor: int
     """The amount that is reserved for the return in question."""
@@ -128,27 +130,29 @@ class ReturnReserver:
             return await self._claim_amount(id_, original, amount, lookup_ms)
         if refunds.reserved_minor >= amount.minor:
             return None
-        return await self._submit_reservation(refunds.next_id, id_, amount, lookup_ms)
+        position = original.place
+        marker = ReturnReservation(position.height, position.index, refunds.used_count, id_)
+        return await self._submit_reservation(marker, amount, lookup_ms)
 
     async def _claim_amount(
         self, id_: bytes, original: SettledPayment, amount: Amount, lookup_ms: int
     ) -> Verdict | None:
         """Claim part of a payment to another account, and then count its refunds again."""
         account, position = self._wallet.account, original.place
-        claim_id = derive_claim_id(position.height, position.index, id_)
-        claims = await self._duplicate_check.find_earlier_transactions([claim_id], account)
-        if (claim := claims.get(claim_id)) is None:
-            if verdict := await self._submit_reservation(claim_id, id_, amount, lookup_ms):
+        marker = ReturnClaim(position.height, position.index, id_)
+        claim = (await self._duplicate_check.look_up([marker.id], account))[marker.id]
+        if is_new := isinstance(claim, Unused):
+            if verdict := await self._submit_reservation(marker, amount, lookup_ms):
                 return verdict
-        elif claim.is_unknown:
-            return claim.verdict
-        elif (claim.amount_minor or 0) < amount.minor:
+        elif isinstance(claim, Unknown):
+            return get_id_status(claim)
+        elif not isinstance(claim, MarkerUse) or claim.amount_minor < amount.minor:
             text = "A return of a smaller amount was received for this payment before."
             return gateway_rejection_status(WRONG_AMOUNT, text)
-        query = partial(self._read_indexed_refunds, original, claim_id)
+        query = partial(self._read_indexed_refunds, original, marker.id)
         # Only a new claim is worth the wait, which delays the other payments to the same bank.
         indexed = await (
-            self._books.run_query(query) if claim else wait_for_result(self._books, query)
+            wait_for_result(self._books, query) if is_new else self._books.run_query(query)
         )
         if indexed is None:
             return _NOT_RESERVED
@@ -191,18 +195,16 @@ class ReturnReserver:
         reserved_minor = 0
         for number in range(REFUNDS_MAX):
             slot = refund_id(position.height, position.index, number)
-            refunds = await self._duplicate_check.find_earlier_transactions(
-                [slot], AccountId(original.payee)
-            )
-            refund = refunds.get(slot)
-            if refund is None:
+            refund = (await self._duplicate_check.look_up([slot], AccountId(original.payee)))[slot]
+            if isinstance(refund, Unused):
                 break
-            if refund.is_unknown:
-                return refund.verdict
-            if refund.note == id_:
-                reserved_minor = max(reserved_minor, refund.amount_minor or 0)
-            elif refund.verdict.status != REJECTED:  # a held refund may still settle
-                remaining_minor -= refund.amount_minor or 0
+            if isinstance(refund, Unknown):
+                return get_id_status(refund)
+            if isinstance(refund, MarkerUse):
+                if refund.note == id_:
+                    reserved_minor = max(reserved_minor, refund.amount_minor)
+            elif refund.amount and get_id_status(refund).status != REJECTED:
+                remaining_minor -= refund.amount.minor  # a held refund may still settle
         else:
             return gateway_rejection_status(
                 "NARR", f"The payment has reached the limit of {REFUNDS_MAX} refund attempts."
@@ -215,23 +217,23 @@ class ReturnReserver:
                 f"The return exceeds what is left of the payment after refunds: {remaining_text}."
             )
             return gateway_rejection_status(WRONG_AMOUNT, text)
-        return _Refunds(slot, number, reserved_minor)
+        return _Refunds(number, reserved_minor)
 
     async def _submit_reservation(
-        self, slot: PaymentId, id_: bytes, amount: Amount, lookup_ms: int
+        self, marker: ReturnReservation | ReturnClaim, amount: Amount, lookup_ms: int
     ) -> Verdict | None:
         wallet = self._wallet
         draft = build_marker(
             wallet.terms,
             account=wallet.account,
-            id_=slot,
-            note=id_,
+            id_=PaymentId(marker.id),
+            note=marker.note,
             asset=amount.currency,
             amount_minor=amount.minor,
             now_ms=lookup_ms,
         )
-        marker = await run_signing(wallet.signer, wallet.sign, draft)
-        (outcome,) = await wallet.submit_many([marker], timeout_s=RECORD_TIMEOUT_S)
+        signed = await run_signing(wallet.signer, wallet.sign, draft)
+        (outcome,) = await wallet.submit_many([signed], timeout_s=RECORD_TIMEOUT_S)
         if isinstance(outcome, Rejected) and outcome.reason is RejectReason.SAME_ACCOUNT:
             return None
         return _NOT_RESERVED

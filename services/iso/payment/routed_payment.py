@@ -12,6 +12,7 @@ from tallystick.services.database.store.approvals import StoredApproval
 from tallystick.services.database.store.customer_payments import CustomerPayment
 from tallystick.services.iso.delivery.first_copy import extract_copy_fields
 from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundPayment
+from tallystick.services.iso.messages.header_totals import list_equivalent_messages
 from tallystick.services.iso.payment.customer_check import OutgoingPayment
 from tallystick.services.iso.payment.payment_routes import Route
 from tallystick.services.iso.payment.payment_signer import SigningTerms
@@ -85,9 +86,11 @@ def _is_copy(vault: Vault, evidence: interbank_store.Row, payment: OutboundPayme
     """
     if (sent := interbank_store.decrypt_payments(vault, [evidence])[0]) is None:
         return False
-    accepted, own = sent[0].document, convert_to_base_version(payment.message).canonical
+    accepted, own = sent[0].document, convert_to_base_version(payment.message)
     fields = extract_copy_fields(accepted)
-    if not payment.has_derived_date and fields.date != extract_copy_fields(own).date:
+    if not payment.has_derived_date and fields.date != extract_copy_fields(own.canonical).date:
         return False
-    own = fields.apply(own)
-    return accepted in (own, payment.may_omit_addresses and drop_unstructured_addresses(own))
+    documents = [fields.apply(form.canonical) for form in list_equivalent_messages(own)]
+    if payment.may_omit_addresses:
+        documents.append(drop_unstructured_addresses(documents[0]))
+    return accepted in documents

@@ -39,10 +39,10 @@ from tallystick.services.database.tables.user_data import APPROVAL_EVENTS, APPRO
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.iso.payment import payment_processor
 from tallystick.services.iso.payment.approval_requests import status_for_approval
-from tallystick.services.iso.payment.duplicate_check import unknown_result
 from tallystick.services.iso.payment.payment_signer import PaymentSigner
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.screening.screener import MessageScreening
+from tallystick.services.iso.status.lookups import Unavailable
 from tallystick.services.iso.store.stored_messages import split_subject_ids
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tallystick.testing import RunningNetwork, running_network
@@ -240,8 +240,8 @@ ENDINGS = [
 async def test_ending_is_reported_only_after_its_marker(
     net, gateway_dir, monkeypatch, end, statuses, state
 ):
-    async def lose_markers(_, notes, *__):
-        return dict.fromkeys(notes, unknown_result("no node responds"))
+    async def lose_markers(_, markers, *__):
+        return {marker.id: Unavailable("no node responds") for marker in markers}
 
     uetr = str(uuid.uuid4())
     async with run_waiting_gateway(gateway_dir) as hub:
@@ -280,13 +280,13 @@ async def test_ending_races_with_the_last_signature(net, gateway_dir, monkeypatc
     async with run_waiting_gateway(gateway_dir) as hub, net.wallet("bank-a") as bank:
         treasurer, submit_markers = Treasurer(net, hub), RefusalRecorder._submit_markers
 
-        async def race(recorder, notes, *arguments):
-            if not notes or winner == "marker":
-                return await submit_markers(recorder, notes, *arguments)
+        async def race(recorder, markers, *arguments):
+            if not markers or winner == "marker":
+                return await submit_markers(recorder, markers, *arguments)
             payment = asyncio.create_task(bank.submit_many([in_flight]))
             if winner == "signature":
                 await payment
-            return (await asyncio.gather(submit_markers(recorder, notes, *arguments), payment))[0]
+            return (await asyncio.gather(submit_markers(recorder, markers, *arguments), payment))[0]
 
         monkeypatch.setattr(RefusalRecorder, "_submit_markers", race)
         statuses = await end(treasurer, view, uetr, monkeypatch)

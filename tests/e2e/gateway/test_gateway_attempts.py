@@ -14,9 +14,7 @@ from tallystick.network.iso20022.messages import read
 from tallystick.network.iso20022.status_writer import parse_status
 from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX, derive_payment_id
 from tallystick.services.iso.messages.message_ids import derive_message_key
-from tallystick.services.iso.payment.payment_lookup import (
-    find_outcome_for_used_id,
-)
+from tallystick.services.iso.payment.payment_lookup import find_outcome_for_used_id
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.payment.transaction_claims import TransactionClaims
@@ -384,10 +382,10 @@ async def test_both_forms_at_two_gateways_at_once_are_paid_once(
 ):
     submit_markers, barrier = RefusalRecorder._submit_markers, asyncio.Barrier(2)
 
-    async def submit_together(self, notes, *args):
-        if notes:  # both gateways have found the TxId unclaimed
+    async def submit_together(self, markers, *args):
+        if markers:  # both gateways have found the TxId unclaimed
             await barrier.wait()
-        return await submit_markers(self, notes, *args)
+        return await submit_markers(self, markers, *args)
 
     async def pay(hub, text):
         statuses = await hub.answers(text)

@@ -26,7 +26,9 @@ from tallystick.services.compliance.screening.requests import (
 from tallystick.services.iso import api, scheduler, worker
 from tallystick.services.iso.delivery import handovers
 from tallystick.services.iso.delivery.sender import DeliveryFailure
-from tallystick.services.iso.payment import declared_forms, duplicate_check
+from tallystick.services.iso.payment import duplicate_check
+from tallystick.services.iso.status import markers
+from tallystick.services.iso.status.lookups import Unavailable, Unused
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.stored_messages import split_subject_ids
 from tallystick.services.personal_data import vault
@@ -122,7 +124,7 @@ async def test_claim_adds_two_requests_and_a_lost_claim_has_no_effect(payer, tmp
 
 async def test_declared_form_adds_no_request(payer, tmp_path, monkeypatch):
     # The other tests on this network must not see the setting.
-    monkeypatch.setattr(declared_forms, "_MARKER_ID", Tag(b"tallystick/test/payment-id"))
+    monkeypatch.setattr(markers, "_DECLARATION_ID", Tag(b"tallystick/test/payment-id"))
     async with serve_payer(payer, tmp_path, payment_id="uetr") as (hub, post):
         await post(*build_payments(1, has_transaction_ids=True))
         work = await measure_batch(hub, post, tmp_path, build_payments(3, has_transaction_ids=True))
@@ -153,8 +155,8 @@ async def test_lookup_that_times_out_is_not_repeated_for_each_id(payer, tmp_path
         paths = []
         monkeypatch.setattr(hub.gateway.monitor.wallet.endpoints, "exchange", time_out)
         check = hub.gateway.worker._parts.inquiries.ledger.before
-        results = await check.find_earlier_transactions([bytes([n]) * 32 for n in range(40)])
-        assert [result.is_unknown for result in results.values()] == [True] * 40
+        results = await check.look_up([bytes([n]) * 32 for n in range(40)])
+        assert [type(result) for result in results.values()] == [Unavailable] * 40
         assert [path.partition("?")[0].rpartition("/")[2] for path in paths] == ["epochs", "ids"]
 
 
@@ -196,9 +198,9 @@ async def test_payment_whose_party_is_erased_on_the_way_is_not_paid_unscreened(p
         keys.destroy_keys(split_subject_ids(row.people)[:1])
         for parsed in {row.number: result.messages[0]}, {}:  # from memory, and then from the store
             await running._process_batch([row], parsed)
-        assert (
-            await running._parts.inquiries.ledger.before.find_earlier_transactions([row.key]) == {}
-        )
+        assert await running._parts.inquiries.ledger.before.look_up([row.key]) == {
+            row.key: Unused()
+        }
         assert await hub.database.read(message_store.read_backlog) == (0, None)
 
 

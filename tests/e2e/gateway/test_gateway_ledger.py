@@ -37,6 +37,7 @@ from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.returns import ReturnReserver
 from tallystick.services.iso.payment.routing import DirectoryRouter
+from tallystick.services.iso.store import message_store
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Denied, RefundTooLarge, Unreachable
@@ -525,6 +526,23 @@ async def test_books_service_still_reports_refusal_after_pruning(
     monkeypatch.delattr(Wallet, "submit_many")  # the ledger no longer reserves the ids
     async with run_gateway(gateway_dir, books=books) as gateway:
         assert await gateway.answers(*orders) == ["RJCT AM02", "RJCT RC04"]
+
+
+async def test_fingerprint_identifies_the_message_after_pruning(
+    net, gateway_dir, books, uetr, monkeypatch
+):
+    paid = build_message(uetr)
+    route = Route(net.account("bank-b"), LocalNetwork(net.folder).bank_ids["bank-b"])
+    resolve = AsyncMock(side_effect=lambda messages: [route] * len(messages))
+    monkeypatch.setattr(DirectoryRouter, "resolve_routes", resolve)
+    async with run_gateway(gateway_dir, books=books) as hub:
+        assert await hub.answers(paid) == ["ACSC"]
+        await wait_until_indexed(net)
+        id_ = derive_payment_id("pacs.008", uetr)
+        await hub.database.write_durably(message_store.delete_messages, [id_])
+        monkeypatch.setattr(UsedIds, "outcome_ever", AsyncMock(return_value=NoOutcome(Word.LEDGER)))
+        assert await hub.answers(paid.replace("Boulangerie", "Boucherie")) == ["RJCT AM05"]
+        assert await hub.answers(paid) == ["ACSC"]
 
 
 async def test_gateway_can_pay_in_asset_added_after_genesis(net, gateway_dir, uetr):

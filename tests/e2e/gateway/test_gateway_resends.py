@@ -1,6 +1,7 @@
 """After a restore, only the message that was paid gets ACSC."""
 
 import asyncio
+import re
 import uuid
 from contextlib import asynccontextmanager
 from unittest.mock import AsyncMock
@@ -9,8 +10,10 @@ import pytest
 
 from tallystick.services.iso.delivery import handovers
 from tallystick.services.iso.delivery.sender import DeliveryFailure
-from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, unknown_result
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.payment_signer import PaymentSigner, SigningTerms
+from tallystick.services.iso.status.lookups import Unavailable, get_note
+from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.client import Wallet
 from tests.e2e.gateway.gateway_pair import payer, serve_payer
 from tests.e2e.gateway.stepped_gateway import build_message
@@ -72,8 +75,8 @@ async def test_marker_of_a_lost_transaction_identifies_no_other_payment(restore,
 async def test_message_is_pending_while_the_marker_is_unreadable(restore, monkeypatch):
     async def hide_marker(self, account, id_):
         use = await look_up(self, account, id_)
-        is_hidden = use and use.note and not use.note.startswith(b"TxId")
-        return unknown_result("timed out") if is_hidden else use
+        is_hidden = get_note(use) and not use.note.startswith(b"TxId")
+        return Unavailable("timed out") if is_hidden else use
 
     (paid, other, _), look_up = build_messages(), DuplicateCheck._look_up_id
     async with restore(hand_over=False) as hub:
@@ -141,3 +144,69 @@ async def test_bank_that_always_responds_late_confirms_the_resend(restore, monke
                 statuses += await hub.process_messages()
             await asyncio.gather(*sender._payments.running)
     assert [status for status in statuses if status != "PDNG"] == ["ACSC", "RJCT AM05"]
+
+
+def add_totals(text: str) -> str:
+    totals = '<CtrlSum>1.00</CtrlSum><TtlIntrBkSttlmAmt Ccy="EUR">1.00</TtlIntrBkSttlmAmt>'
+    return text.replace("</NbOfTxs>", f"</NbOfTxs>{totals}").replace("M-1", "B-1")
+
+
+async def deliver_without_paying(restore, monkeypatch, text: str) -> None:
+    async with restore() as hub:
+        with monkeypatch.context() as patch:
+            patch.setattr(Wallet, "submit_many", AsyncMock())
+            assert await hub.answers(text) == ["PDNG"]
+
+
+@pytest.mark.long(after=1)
+@pytest.mark.parametrize("hand_over", [False, True])
+async def test_copy_gets_acsc_only_if_its_original_was_paid(restore, hand_over):
+    paid, other = (
+        text.replace("<UETR>", f"<TxId>{uuid.uuid4().hex}</TxId><UETR>")
+        for text in build_messages()[:2]
+    )
+    unpaid_status = "PDNG" if hand_over else "RJCT AM05"
+    async with restore(hand_over=hand_over) as hub:
+        assert await hub.answers(paid) == ["ACSC"]
+    async with restore(hand_over=hand_over) as hub:
+        assert await hub.answers(other) == [unpaid_status]
+        for text, status in (other, unpaid_status), (add_totals(paid), "ACSC"):
+            assert await hub.answers(re.sub("<UETR>.*</UETR>", "", text)) == [status]
+
+
+async def test_payment_continues_when_it_is_resent_with_other_totals(restore, monkeypatch):
+    paid, _, _ = build_messages()
+    await deliver_without_paying(restore, monkeypatch, add_totals(paid))
+    for _ in range(2):  # the second gateway needs the confirmation of the payee's bank
+        async with restore() as hub:
+            assert await hub.answers(paid) == ["ACSC"]
+            assert await hub.answers(add_totals(paid)) == []
+
+
+async def test_conflict_between_two_unpaid_messages_allows_a_refund(restore, monkeypatch):
+    lost, other, request = build_messages()
+    await deliver_without_paying(restore, monkeypatch, lost)
+    async with restore() as hub:
+        assert await hub.answers(other) + await hub.answers(request) == ["RJCT NARR"] * 2
+
+
+async def test_paid_message_gets_acsc_after_another_was_rejected_under_its_key(restore):
+    paid, _, request = build_messages()
+    async with restore() as hub:
+        assert await hub.answers(paid) == ["ACSC"]
+    async with restore() as hub:
+        assert await hub.answers(paid.replace(">1.00<", ">2.00<")) == ["RJCT AM05"]
+        assert await hub.answers(request) + await hub.answers(paid) == ["ACSC"] * 2
+
+
+async def test_fingerprint_under_a_dropped_secret_proves_no_message(restore, monkeypatch):
+    def rotate_fingerprints(vault, text, purpose):
+        return search_tokens(vault, text, purpose.replace("fingerprint", "rotated"))
+
+    search_tokens = Vault.search_tokens
+    paid, other, request = build_messages()
+    async with restore(hand_over=False) as hub:
+        assert await hub.answers(paid) == ["ACSC"]
+    async with restore(hand_over=False) as hub:
+        monkeypatch.setattr(Vault, "search_tokens", rotate_fingerprints)
+        assert await hub.answers(other) + await hub.answers(request) == ["PDNG", "ACSC"]

@@ -33,8 +33,9 @@ from tallystick.services.iso.messages.payment_status import (
     gateway_rejection_status,
 )
 from tallystick.services.iso.payment import books_progress
-from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, unknown_result
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.routing import DirectoryRouter
+from tallystick.services.iso.status.lookups import Unavailable, Unused
 from tallystick.services.iso.store import message_store
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.client import Wallet
@@ -224,10 +225,8 @@ async def test_stored_status_is_repeated_only_if_the_ledger_confirms_it(
         await pay_directly(net, uetr)
     async with run_gateway(gateway_dir) as hub:
         assert await collect_statuses(hub, uetr) == {status}
-        used = await hub.gateway.worker._parts.inquiries.ledger.before.find_earlier_transactions(
-            [row.key]
-        )
-        assert bool(used) == (status != "PDNG")
+        used = await hub.gateway.worker._parts.inquiries.ledger.before.look_up([row.key])
+        assert (used[row.key] == Unused()) == (status == "PDNG")
         assert await hub.answers(build_message(uetr, RECALL)) == [recall]
 
 
@@ -235,14 +234,14 @@ async def test_status_survives_corrupt_records_but_not_an_unreachable_ledger(
     gateway_dir, monkeypatch
 ):
     async def report_unreachable(_, ids, account=None):
-        return dict.fromkeys(ids, unknown_result("No node responds."))
+        return dict.fromkeys(ids, Unavailable("No node responds."))
 
     uetr = str(uuid.uuid4())
     async with run_gateway(gateway_dir) as hub:
         assert await hub.answers(build_message(uetr)) == ["ACSC"]
     async with run_gateway(gateway_dir) as hub:
         with monkeypatch.context() as patch:
-            patch.setattr(DuplicateCheck, "find_earlier_transactions", report_unreachable)
+            patch.setattr(DuplicateCheck, "look_up", report_unreachable)
             assert await collect_statuses(hub, uetr) == {"PDNG"}
         assert await collect_statuses(hub, uetr) == {"ACSC"}
         execute_sql(gateway_dir, f"UPDATE iso_answers SET sealed = x'{'01' * 64}'")
@@ -385,7 +384,7 @@ async def test_reused_msgid_is_rejected_after_restore(net, gateway_dir, amounts)
 
 async def test_reused_msgid_accepted_during_outage_pays_nothing(net, gateway_dir, monkeypatch):
     async def report_unreachable(_, ids, account=None):
-        return dict.fromkeys(ids, unknown_result("No node responds."))
+        return dict.fromkeys(ids, Unavailable("No node responds."))
 
     empty_backup, id_, balance = (
         back_up_store(gateway_dir),
@@ -397,7 +396,7 @@ async def test_reused_msgid_accepted_during_outage_pays_nothing(net, gateway_dir
     restore_store(empty_backup)
     async with run_gateway(gateway_dir) as hub:
         with monkeypatch.context() as patch:
-            patch.setattr(DuplicateCheck, "find_earlier_transactions", report_unreachable)
+            patch.setattr(DuplicateCheck, "look_up", report_unreachable)
             assert await hub.answers(build_customer_file(id_, "4.00", "1.00")) == ["PDNG"] * 2
         assert await hub.process_messages() == ["RJCT AM05"] * 2
     assert await fetch_payee_balance(net) == balance + 1_00
@@ -505,8 +504,8 @@ async def test_failed_lookup_after_restore_does_not_cancel_settled_cover(
         await hub.answers(build_covered_payment(uetr), build_message(uetr, COVER))
     restore_store(empty_backup)
     original_lookup, failures = (
-        DuplicateCheck.find_earlier_transactions,
-        [unknown_result("No node responds.")],
+        DuplicateCheck.look_up,
+        [Unavailable("No node responds.")],
     )
 
     async def fail_once(self, ids, *args):
@@ -515,7 +514,7 @@ async def test_failed_lookup_after_restore_does_not_cancel_settled_cover(
         return await original_lookup(self, ids, *args)
 
     async with run_gateway(gateway_dir) as hub:
-        monkeypatch.setattr(DuplicateCheck, "find_earlier_transactions", fail_once)
+        monkeypatch.setattr(DuplicateCheck, "look_up", fail_once)
         statuses = await hub.answers(build_recall(uetr)) + await hub.process_messages()
     assert not failures
     assert not has_cancellation(statuses)

@@ -4,7 +4,6 @@ import asyncio
 import itertools
 import re
 import uuid
-from dataclasses import replace
 from datetime import timedelta
 from types import SimpleNamespace
 
@@ -16,12 +15,14 @@ from tallystick.network.proofs.business_calendar import NO_CALENDAR
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.digest import Tag
 from tallystick.services.iso.delivery.sender import DeliveryFailure
-from tallystick.services.iso.payment import declared_forms, other_accounts
+from tallystick.services.iso.payment import other_accounts
 from tallystick.services.iso.payment.declared_forms import DeclaredForms
-from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, unknown_result
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.routing import DirectoryRouter
+from tallystick.services.iso.status import markers
+from tallystick.services.iso.status.lookups import Remembered, get_note
 from tallystick.services.iso.store import order_files
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.gateway.gateway_calendar import (
@@ -58,7 +59,7 @@ def forget_declarations(monkeypatch):
 
     def forget():
         tag = Tag(b"tallystick/test/" + uuid.uuid4().hex[:12].encode())
-        monkeypatch.setattr(declared_forms, "_MARKER_ID", tag)
+        monkeypatch.setattr(markers, "_DECLARATION_ID", tag)
 
     forget()
     return forget
@@ -76,9 +77,9 @@ def claims(monkeypatch):
     """The notes of the claims that have been submitted."""
     submit, submitted = RefusalRecorder._submit_markers, []
 
-    async def record(self, notes, *args):
-        submitted.extend(note for note in notes.values() if note.startswith(b"TxId"))
-        return await submit(self, notes, *args)
+    async def record(self, batch, *args):
+        submitted.extend(item.note for item in batch if isinstance(item, markers.TransactionClaim))
+        return await submit(self, batch, *args)
 
     monkeypatch.setattr(RefusalRecorder, "_submit_markers", record)
     return submitted
@@ -255,8 +256,8 @@ async def test_order_for_a_holiday_is_paid_on_the_next_business_day(
 async def test_uetr_is_permanent(net, new_gateway_dir, txid, uetr, monkeypatch, is_block_lost):
     async def lose_markers(self, account, id_):
         use = await look_up(self, account, id_)
-        if use and is_block_lost and use.note.startswith((b"uetr\0", b"any\0")):
-            return replace(unknown_result("The block is pruned."), remembered_status="RJCT")
+        if is_block_lost and get_note(use).startswith((b"uetr\0", b"any\0")):
+            return Remembered(is_settled=False, reason="The block is pruned.")
         return use
 
     before, look_up = await fetch_payee_balance(net), DuplicateCheck._look_up_id

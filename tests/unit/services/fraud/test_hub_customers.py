@@ -25,8 +25,8 @@ from tallystick.services.fraud import score_requests
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.monitoring.backtest import Backtest, replay_ledger
 from tallystick.services.iso.messages.customer_limits import CustomerLimit, LimitTable
-from tallystick.services.iso.messages.payment_status import encode_refusal_note
 from tallystick.services.iso.payment.customer_check import OVER_LIMIT
+from tallystick.services.iso.status.markers import Refusal
 from tallystick.services.iso.store.limit_usage import store_limits
 from tallystick.services.personal_data.tables import ERASED, STORE
 from tests.books.customer_day import run_customer_day
@@ -226,7 +226,7 @@ def test_invalid_limits_are_reported_by_setting():
 async def test_case_and_exports_show_the_amount_of_a_marker_s_message(bank):
     order, account = make_order(ERIKA, 700), bank.settlement
     await bank.check(order)
-    note = encode_refusal_note(OVER_LIMIT)
+    note = Refusal(order.id, OVER_LIMIT.reason).note
     marker = bank.ledger.make_transfer(account, account, 1, "USD", order.id, payload_root=note)
     (outcome,) = bank.ledger.seal(marker)
     about = {"position": outcome_position(outcome), "gateway_payment": (order.id, account.account)}

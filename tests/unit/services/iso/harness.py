@@ -24,9 +24,11 @@ from tallystick.services.iso.intake.file_intake import Intake
 from tallystick.services.iso.intake.inbox import Inbox
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.metrics import GatewayMetrics
-from tallystick.services.iso.payment.duplicate_check import EarlierTransaction
+from tallystick.services.iso.payment.ledger_status import LedgerStatus
 from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
+from tallystick.services.iso.status.lookups import Lookup, MarkerUse, Unused
+from tallystick.services.iso.status.markers import Refusal
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.worker import CLAIM_MS, GatewayWorker, WorkerDependencies
 from tallystick.services.personal_data.tables import pair_with_key_database
@@ -64,18 +66,16 @@ class FakePaymentProcessor:
 class UnusedIds:
     """A fake for `DuplicateCheck` and `RefusalRecorder`, for a ledger with no used ids."""
 
-    async def find_earlier_transactions(
-        self, ids: Sequence[bytes]
-    ) -> dict[bytes, EarlierTransaction]:
-        return {}
+    async def look_up(self, ids: Sequence[bytes]) -> dict[bytes, Lookup]:
+        return dict.fromkeys(ids, Unused())
 
     async def record_missed_dates(self, dates: Mapping[bytes, date]) -> dict[bytes, date]:
         return dict(dates)
 
-    async def reject_unused_ids(
-        self, refusals: Mapping[bytes, Verdict]
-    ) -> dict[bytes, EarlierTransaction]:
-        return {id_: EarlierTransaction(verdict) for id_, verdict in refusals.items()}
+    async def reject_unused_ids(self, refusals: Mapping[bytes, Verdict]) -> dict[bytes, Lookup]:
+        return {
+            id_: MarkerUse(Refusal(id_, verdict.reason).note) for id_, verdict in refusals.items()
+        }
 
 
 class GatewayHarness:
@@ -118,7 +118,9 @@ class GatewayHarness:
             reserve_ms=reserve_ms,
             shared_account=self.shared_account,
         )
-        attempts = PaymentAttempts(UnusedIds(), UnusedIds(), self.database, self.vault, None)
+        ledger = UnusedIds()
+        statuses = LedgerStatus(None, ledger, self.database, None, self.vault, 0, None)
+        attempts = PaymentAttempts(ledger, ledger, self.database, self.vault, statuses, None)
         parts = WorkerDependencies(
             self.database,
             self.vault,

@@ -10,7 +10,7 @@ from tallystick.network.proofs.uetr_ids import derive_payment_id, next_attempt_i
 from tallystick.services.iso.inquiries.payment_finder import FoundPayment
 from tallystick.services.iso.inquiries.responder import InquiryHandler
 from tallystick.services.iso.messages.payment_status import HELD, UNSETTLED_AT_CLOSE, Verdict
-from tallystick.services.iso.payment.duplicate_check import EarlierTransaction
+from tallystick.services.iso.status.lookups import PaymentUse
 from tests.unit.network.iso20022.samples import UETR
 
 
@@ -20,7 +20,7 @@ def test_recall_after_the_close_waits_for_the_decision_on_a_hit(status, expected
     verdicts = {key: Verdict("RJCT", UNSETTLED_AT_CLOSE), next_attempt_id(key): Verdict("RJCT")}
     ledger, finder = AsyncMock(), AsyncMock()
     ledger.wallet.now_ms = lambda: 0
-    ledger.refusals.cancel.side_effect = lambda id_: EarlierTransaction(verdicts.pop(id_))
+    ledger.refusals.cancel.side_effect = lambda id_: PaymentUse(verdicts.pop(id_))
     finder.find.return_value = FoundPayment(key, status, SimpleNamespace(key=key, number=1))
     finder.current_status.return_value = status
     finder.decrypt_messages.return_value = [None]

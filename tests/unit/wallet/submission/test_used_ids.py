@@ -11,8 +11,14 @@ from msgspec.structs import replace
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.iso.messages.payment_status import Verdict
-from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, EarlierTransaction
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
+from tallystick.services.iso.status.lookups import (
+    Lookup,
+    PaymentUse,
+    Settlement,
+    Unavailable,
+    Unused,
+)
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Expired, Rejected, Settled
 from tallystick.wallet.core.signed_transaction import Signed
@@ -150,7 +156,7 @@ async def test_nothing_is_sent_if_id_history_is_unreachable(cluster: FakeCluster
 async def test_gateway_finds_pruned_payment_in_its_database_while_books_service_is_down(
     cluster: FakeCluster,
 ) -> None:
-    async def run_query(*_: object) -> EarlierTransaction | None:
+    async def run_query(*_: object) -> Lookup:
         return indexed
 
     wallet, books = await make_wallet_with_books(cluster)
@@ -161,10 +167,10 @@ async def test_gateway_finds_pruned_payment_in_its_database_while_books_service_
     check = DuplicateCheck(wallet, SimpleNamespace(run_query=run_query))
     with pytest.raises(Archived):
         await wallet.used_ids.outcome_ever(wallet.account, id_, 20)
-    indexed = None
-    assert (await check.find_earlier_transactions([id_]))[id_].is_unknown
-    indexed = EarlierTransaction(Verdict("ACSC"))
-    assert await check.find_earlier_transactions([id_]) == {id_: indexed}
+    indexed = Unused()
+    assert isinstance((await check.look_up([id_]))[id_], Unavailable)
+    indexed = PaymentUse(Settlement(1, "1-0"))
+    assert await check.look_up([id_]) == {id_: indexed}
 
 
 async def test_payment_relies_on_ledger_id_reservation_without_books_service(

@@ -59,6 +59,8 @@ from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.payment_lookup import describe_gap, find_outcome_for_used_id
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.notifications import Notifier
+from tallystick.services.iso.status.comparison import get_id_status
+from tallystick.services.iso.status.lookups import Unavailable, Unused
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tallystick.services.runtime.books_config import BooksConfig
 from tallystick.services.sql.connections import open_database
@@ -340,7 +342,7 @@ def test_gateway_reports_pending_for_an_id_that_a_gap_may_hide(gapped: PagesHarn
     wallet = Mock(**{"used_ids.outcome_ever": AsyncMock(return_value=NoOutcome(Word.LEDGER))})
     check = DuplicateCheck(wallet, gapped.books)
     earlier = gapped.run(check._look_up_id(record_scenario()[0].alice.account, UNUSED_ID))
-    assert (earlier.is_unknown, earlier.verdict.status) == (True, "PDNG")
+    assert isinstance(earlier, Unavailable)
 
 
 def test_payment_file_is_not_prepared_if_a_gap_may_hide_its_ids(gapped: PagesHarness) -> None:
@@ -457,7 +459,7 @@ async def ask_gateway(books: Books) -> tuple[str | None, ...]:
     wallet.terms.max_validity_ms = books.genesis.parameters.max_validity_ms
     check, hidden = DuplicateCheck(wallet, books), find_hidden_payment()
     results = [await check._look_up_id(hidden.account, id_) for id_ in (hidden.id, UNUSED_ID)]
-    return tuple(result and result.verdict.status for result in results)
+    return tuple(None if result == Unused() else get_id_status(result).status for result in results)
 
 
 @FORMS

@@ -26,7 +26,7 @@ from tallystick.services.fraud.screening.administration import read_bank_status
 from tallystick.services.iso.identity import Identity
 from tallystick.services.iso.inquiries.payment_finder import PaymentFinder
 from tallystick.services.iso.messages.payment_status import Verdict
-from tallystick.services.iso.payment.duplicate_check import EarlierTransaction
+from tallystick.services.iso.status.lookups import PaymentUse, Unused
 from tallystick.services.iso.store.store_ownership import acquire
 from tallystick.services.personal_data.identifiers import iban_identifier
 from tallystick.services.personal_data.tables import STORE
@@ -174,13 +174,11 @@ def test_no_import_counts_until_officers_have_dealt_with_a_lost_freeze(gateway):
 
 
 def test_rejection_of_a_lost_message_is_withheld_after_a_restore(gateway):
-    async def find_earlier_transactions(ids):
-        return {id_: declined for id_ in ids if id_ == derive_payment_id("pacs.008", UETR)}
+    async def look_up(ids):
+        return dict.fromkeys(ids, Unused()) | {derive_payment_id("pacs.008", UETR): declined}
 
-    declined = EarlierTransaction(Verdict("RJCT", "MS03", ""))
-    ledger = SimpleNamespace(
-        find_earlier_transactions=find_earlier_transactions, transaction_claims=None
-    )
+    declined = PaymentUse(Verdict("RJCT", "MS03", ""))
+    ledger = SimpleNamespace(look_up=look_up, transaction_claims=None)
     finder = PaymentFinder(gateway.database, gateway.vault, None, ledger, ledger)
     original = Original(None, None, PaymentIds(None, None, None, UETR), None, None)
     identity, write = Identity(bank=ALDER, account=gateway.account.account), gateway.database.write

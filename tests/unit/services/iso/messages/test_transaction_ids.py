@@ -11,7 +11,7 @@ from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.iso.intake.ordered_returns import build_return
 from tallystick.services.iso.messages.data_subjects import referenced_uetrs
 from tallystick.services.iso.messages.message_ids import derive_message_key
-from tallystick.services.iso.payment.transaction_claims import build_claim
+from tallystick.services.iso.status.claims import build_claim
 from tests.unit.network.iso20022.samples import (
     DAY,
     UETR,

@@ -1,0 +1,189 @@
+"""Decides to which payment a `TxId` belongs.
+
+A resend that adds or drops the UETR has another ledger id (`messages.transaction_ids`). Before the
+gateway pays a message with a `TxId`, it therefore submits a marker, the claim, under an id that
+both forms share. The ledger admits only one.
+
+A payment in the form that the bank has declared only reads the claim, unless the store has its
+other form. Each message is stored before it looks for the other, so at least one of them finds it,
+and makes the claim for the one that may have proceeded.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.services.iso.messages.header_totals import list_equivalent_messages
+from tallystick.services.iso.messages.message_ids import deduplication_hash, get_uetr
+from tallystick.services.iso.messages.payment_status import PENDING, Verdict
+from tallystick.services.iso.messages.transaction_ids import (
+    derive_transaction_uetr,
+    lacks_uetr,
+    remove_uetr_element,
+)
+from tallystick.services.iso.status.comparison import get_id_status
+from tallystick.services.iso.status.lookups import (
+    Foreign,
+    Lookup,
+    Unavailable,
+    Unknown,
+    Unused,
+    get_note,
+)
+from tallystick.services.iso.status.markers import Claim, TransactionClaim
+
+_HASH_BYTES: Final = 12
+_NOT_INDEXED: Final = Verdict(PENDING, None, "The gateway is still indexing its stored messages.")
+_UETR_REQUIRED: Final = Verdict(
+    PENDING,
+    None,
+    'This bank has declared payment_id = "uetr", which is permanent. Resend the payment with its '
+    "UETR.",
+    is_waiting=True,
+)
+_FORM_CHANGED: Final = Verdict(
+    PENDING,
+    None,
+    "payment_id has changed. The payment waits until earlier ones have expired.",
+    is_waiting=True,
+)
+
+
+class Standing(Enum):
+    """What the claim on its `TxId` means for a message."""
+
+    UNRELATED = auto()
+    """No claim applies. Payments that have their own UETRs may share a `TxId`."""
+    OWNER = auto()
+    COPY = auto()
+    """The message only adds or drops the UETR of the claim's owner."""
+    POSSIBLE_COPY = auto()
+    """A lost message without a UETR has used the `TxId`, and made no claim."""
+    REUSED = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class MustClaim:
+    """The gateway must submit the result of `choose_claim`, and accept whichever claim wins."""
+
+
+class DeclaredFacts(NamedTuple):
+    """What matters only once a bank has declared a form, because payments may then lack claims."""
+
+    form: str
+    claim: Lookup
+    own: Lookup
+    derived: Lookup
+    """The lookup of the id that the message would have without a UETR."""
+    has_other_form: bool
+    """Whether the store has a payment with this `TxId` in the other form."""
+    is_changing: bool
+    """Whether a payment without a UETR may still reach the ledger without a claim."""
+    requires_uetr: bool
+
+
+class Claimant(NamedTuple):
+    """A stored message for which a claim can be made."""
+
+    message: Message
+    is_signed: bool
+    lookup: Lookup | None
+    """None if no form was ever declared, so that its id has not been looked up."""
+
+
+def find_claim(
+    message: Message, declared: DeclaredFacts | None, is_store_indexed: bool
+) -> Claim | MustClaim | Verdict | None:
+    """Return the claim on a message's `TxId`, None if it needs none, or PDNG if it must wait."""
+    derived_uetr = derive_transaction_uetr(message.content) or ""
+    if lacks_uetr(message) and not is_store_indexed:
+        return _NOT_INDEXED
+    if declared is None:
+        return MustClaim()
+    if _may_be_used(declared.claim):
+        return read_claim(declared.claim, derived_uetr)
+    is_new = not _may_be_used(declared.own)
+    if is_new and declared.is_changing and not lacks_uetr(message):
+        return _FORM_CHANGED
+    if declared.has_other_form:
+        return MustClaim()
+    if is_new and declared.requires_uetr and lacks_uetr(message):
+        return _UETR_REQUIRED
+    if get_uetr(message) != derived_uetr and _may_be_used(declared.derived):
+        is_unknown = isinstance(declared.derived, Unknown)
+        return get_id_status(declared.derived) if is_unknown else Claim(derived_uetr, b"")
+    return None if get_form(message) == declared.form else MustClaim()
+
+
+def choose_claim(claimants: Sequence[Claimant], declared_form: str) -> Claim | Verdict:
+    """Return the claim of the message that may have been paid without one, or PDNG.
+
+    If the ledger and the store show none, that is the declared form, or else the one with a UETR,
+    for which earlier releases made no claims.
+    """
+
+    def rank(claimant: Claimant) -> tuple[bool, ...]:
+        return (
+            claimant.lookup is None or not _may_be_used(claimant.lookup),
+            not claimant.is_signed,
+            get_form(claimant.message) != declared_form,
+            lacks_uetr(claimant.message),
+        )
+
+    for claimant in claimants:
+        if isinstance(claimant.lookup, Unavailable):
+            return get_id_status(claimant.lookup)
+    return build_claim(min(claimants, key=rank).message)
+
+
+def classify_claim(claim: Claim | None, message: Message) -> Standing:
+    """Return what the claim on a message's `TxId` means for it."""
+    uetr = get_uetr(message)
+    if claim is None or derive_transaction_uetr(message.content) not in (uetr, claim.uetr):
+        return Standing.UNRELATED
+    if not claim.content_hash:
+        return Standing.POSSIBLE_COPY
+    if claim.content_hash not in map(_hash_content, list_equivalent_messages(message)):
+        return Standing.REUSED
+    return Standing.OWNER if uetr == claim.uetr else Standing.COPY
+
+
+def may_bypass_claim(
+    claim: Claim | Verdict | None, message: Message, declared_forms: Sequence[str]
+) -> bool:
+    """Return whether a message may have been signed although its claim names another id.
+
+    `declared_forms` has every form that was ever declared, and an empty one if that is unknown.
+    """
+    if not isinstance(claim, Claim) or claim.uetr == get_uetr(message):
+        return False
+    return get_form(message) in declared_forms or "" in declared_forms
+
+
+def build_claim(message: Message) -> Claim:
+    """Return the claim that a payment message makes on its `TxId`."""
+    return Claim(get_uetr(message) or "", _hash_content(message))
+
+
+def read_claim(lookup: Lookup, derived_uetr: str) -> Claim | Verdict:
+    """Return the claim in a marker, or PDNG. Any other transaction matches no message."""
+    if isinstance(lookup, Unused | Unknown):
+        return get_id_status(lookup)
+    return TransactionClaim.decode_note(get_note(lookup)) or Claim(derived_uetr, bytes(_HASH_BYTES))
+
+
+def get_form(message: Message) -> str:
+    """Return the value of `payment_id` that describes a message."""
+    return "txid" if lacks_uetr(message) else "uetr"
+
+
+def _may_be_used(lookup: Lookup) -> bool:
+    """Disregard other accounts, or a customer could claim a `TxId`."""
+    return not isinstance(lookup, Unused | Foreign)
+
+
+def _hash_content(message: Message) -> bytes:
+    document = remove_uetr_element(message.canonical)
+    return deduplication_hash(replace(message, canonical=document))[:_HASH_BYTES]

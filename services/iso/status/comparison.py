@@ -1,0 +1,264 @@
+"""Compares a message with the evidence about its ledger id.
+
+No other module gives an outgoing payment ACSC or AM05. ACSC needs proof that the payment was made
+for this message, and AM05 needs proof of a different one. Everything else is unproven, and PDNG.
+"""
+
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from typing import Final, NamedTuple, assert_never
+
+from tallystick.network.iso20022.xml_element import Amount
+from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX
+from tallystick.services.iso.messages.payment_status import (
+    DUPLICATE_UETR,
+    PENDING,
+    REJECTED,
+    SETTLED,
+    Verdict,
+    recorded_rejection_status,
+)
+from tallystick.services.iso.status.lookups import (
+    Foreign,
+    Lookup,
+    MarkerUse,
+    PaymentUse,
+    Remembered,
+    Settlement,
+    Unavailable,
+    Unused,
+)
+from tallystick.services.iso.status.markers import Refusal
+
+SECRET_ID_BYTES: Final = 16
+"""The length of the first half of a fingerprint, which does not depend on the message's content."""
+
+
+class Match(Enum):
+    """Whether the transaction that has a message's id stands for that message."""
+
+    SAME = auto()
+    DIFFERENT = auto()
+    UNPROVEN = auto()
+
+
+class Rival(Enum):
+    """Where a different message with one of the same identifiers is on record."""
+
+    STORED = auto()
+    """The store has it under the ledger id."""
+    PAID = auto()
+    """The store also shows that the id's payment was made for it."""
+    TRANSACTION_ID = auto()
+    """It has claimed the `TxId`."""
+    FILE = auto()
+    """Its file has claimed the `MsgId`."""
+    PAYEE_BANK = auto()
+    """The payee's bank has it, and reports that it may have been paid."""
+
+
+class Confirmation(Enum):
+    """Whether the payee's bank acknowledges the message with the payment's commitment."""
+
+    IMPOSSIBLE = auto()
+    """No message travelled with the payment."""
+    OUTSTANDING = auto()
+    GIVEN = auto()
+    REFUSED = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Evidence:
+    """What is known about a message and a ledger id."""
+
+    lookup: Lookup
+    is_own_transaction: bool = False
+    """Whether the ledger's transaction is the one that was signed for this message."""
+    reported: Verdict | None = None
+    """The final status that the store has for the message."""
+    rival: Rival | None = None
+    is_copy: bool = False
+    """Whether the id is that of the message's other form, with or without a UETR."""
+    amount: Amount | None = None
+    """The message's amount. None differs from every amount: the ledger cannot pay the message."""
+    payee: bytes | None = None
+    fingerprints: tuple[bytes, ...] = ()
+    """The message's, under each search secret and with each form of its header's totals."""
+    paid_fingerprint: bytes | None = None
+    """The payment's. It is empty if the payment provably has none, and None if that is unknown."""
+    confirmation: Confirmation = Confirmation.OUTSTANDING
+
+
+class Comparison(NamedTuple):
+    """The result for a message, and the status that follows from it."""
+
+    match: Match
+    verdict: Verdict
+
+
+def _build_duplicate_status(text: str) -> Verdict:
+    return Verdict(REJECTED, DUPLICATE_UETR, text)
+
+
+REUSED_UETR: Final = _build_duplicate_status(
+    "An earlier message with this UETR had different content and may have settled. Do not pay "
+    "again. Request its status with a pacs.028."
+)
+REUSED_TRANSACTION_ID: Final = _build_duplicate_status(
+    "An earlier message with this TxId had different content, or added or lacked the UETR. It may "
+    "have settled. Do not pay again. Request its status with a pacs.028."
+)
+_DATE_NOT_LATER: Final = _build_duplicate_status(
+    "An earlier message with this UETR missed its value date. A new attempt needs a later value "
+    f"date, and a UETR has at most {ATTEMPTS_MAX} attempts."
+)
+_DUPLICATE_STATUSES: Final = {
+    None: _build_duplicate_status(
+        "This UETR was already used for a different payment, which is not affected."
+    ),
+    Rival.STORED: REUSED_UETR,
+    Rival.PAID: REUSED_UETR,
+    Rival.PAYEE_BANK: REUSED_UETR,
+    Rival.TRANSACTION_ID: REUSED_TRANSACTION_ID,
+    Rival.FILE: _build_duplicate_status(
+        "MsgId was already used by another file, which may have paid this order. Do not pay it "
+        "again."
+    ),
+}
+_NOT_ON_LEDGER: Final = Verdict(PENDING, None, "The payment has not reached the ledger yet.")
+_ORIGINAL_NOT_PAID: Final = Verdict(
+    PENDING,
+    None,
+    "This payment was first received with or without a UETR, unlike this message, and has not "
+    "reached the ledger. If it has no status, resend it as it was first sent.",
+)
+_UNCONFIRMED: Final = Verdict(
+    PENDING,
+    None,
+    "Do not pay again: this UETR and amount have settled. The payee's bank has not confirmed that "
+    "it was for this message.",
+)
+_UNVERIFIABLE: Final = Verdict(
+    PENDING,
+    None,
+    "Do not pay again: this UETR and amount have settled. The gateway no longer has proof that it "
+    "was for this message. Request the UETR's status with a pacs.028.",
+    recheck_ms=60_000,
+    is_unverifiable=True,
+)
+
+
+def compare_message(evidence: Evidence) -> Comparison:
+    """Return whether the transaction that has an id stands for a message, and its status."""
+    match lookup := evidence.lookup:
+        case Unused():
+            if evidence.rival:
+                return _conclude_different(evidence)
+            verdict = _ORIGINAL_NOT_PAID if evidence.is_copy else _NOT_ON_LEDGER
+            return Comparison(Match.UNPROVEN, verdict)
+        case Unavailable() | Foreign():
+            return Comparison(Match.UNPROVEN, Verdict(PENDING, None, lookup.reason))
+        case Remembered():
+            status = SETTLED if lookup.is_settled else REJECTED
+            if evidence.reported and evidence.reported.status == status:
+                return Comparison(Match.SAME, evidence.reported)
+            return Comparison(Match.UNPROVEN, Verdict(PENDING, None, lookup.reason))
+        case MarkerUse():
+            if (code := Refusal.decode_note(lookup.note)) is None:
+                return _conclude_different(evidence)
+            rejection = lookup.rejection or recorded_rejection_status(code)
+            return _compare_with_rejection(evidence, rejection, has_same_amount=True)
+        case PaymentUse(outcome=outcome):
+            if isinstance(outcome, Settlement):
+                return _compare_with_settlement(evidence, lookup, outcome)
+            if not outcome.is_final:
+                return Comparison(Match.UNPROVEN, outcome)
+            is_known = evidence.is_own_transaction or _was_reported(evidence, REJECTED)
+            has_same_amount = is_known or _has_same_amount(evidence, lookup)
+            return _compare_with_rejection(evidence, outcome, has_same_amount)
+        case _:
+            assert_never(lookup)
+
+
+def get_id_status(lookup: Lookup) -> Verdict:
+    """Return the status of whichever payment has an id. Never report it for a message."""
+    return compare_message(Evidence(lookup, is_own_transaction=True)).verdict
+
+
+def defers_to_id(verdict: Verdict) -> bool:
+    """Return whether a message's status tells the hub to request the status of its id."""
+    return verdict.reason == DUPLICATE_UETR or verdict.is_unverifiable
+
+
+def find_inquiry_status(verdict: Verdict, lookup: Lookup) -> Verdict | None:
+    """Return the answer to a status request for an id, if it is not its stored message's status."""
+    if defers_to_id(verdict) and not isinstance(lookup, Unused | MarkerUse):
+        return get_id_status(lookup)
+    return None
+
+
+def _compare_with_settlement(
+    evidence: Evidence, payment: PaymentUse, settlement: Settlement
+) -> Comparison:
+    """Apply the first test that is conclusive. Stronger evidence comes first."""
+    settled = Verdict(SETTLED, settled_ms=settlement.time_ms, entry=settlement.entry)
+    same, different = Comparison(Match.SAME, settled), _conclude_different(evidence)
+    if evidence.is_own_transaction:
+        return same
+    if (is_same := _match_fingerprint(evidence)) is not None:
+        return same if is_same else different
+    if _was_reported(evidence, SETTLED):
+        return same
+    if evidence.rival is Rival.PAID or not _has_same_amount(evidence, payment):
+        return different
+    if evidence.payee != payment.payee:  # no proof, because the payee directory may have changed
+        text = (
+            f"Do not pay again: this UETR and amount have settled to {(payment.payee or b'').hex()}"
+            ". The payee directory does not list that account for this payee."
+        )
+        return Comparison(Match.UNPROVEN, replace(_UNCONFIRMED, text=text))
+    if evidence.confirmation is Confirmation.GIVEN:
+        return same
+    is_claimed = evidence.rival is Rival.TRANSACTION_ID
+    if is_claimed and evidence.confirmation is not Confirmation.OUTSTANDING:
+        return different
+    if evidence.confirmation is not Confirmation.IMPOSSIBLE:  # 0.4.0 also refuses a true resend
+        return Comparison(Match.UNPROVEN, _UNCONFIRMED)
+    if evidence.paid_fingerprint == b"":  # made without a message, as by `tallystick pay --uetr`
+        return same
+    return Comparison(Match.UNPROVEN, _UNVERIFIABLE)
+
+
+def _compare_with_rejection(
+    evidence: Evidence, rejection: Verdict, has_same_amount: bool
+) -> Comparison:
+    """A rejection is true for every message with the id, but only one of them may be refunded.
+
+    A copy gets AM05, because its original may have been paid again with a new UETR.
+    """
+    if evidence.rival is Rival.STORED and rejection.has_missed_date:
+        return Comparison(Match.DIFFERENT, _DATE_NOT_LATER)
+    if evidence.rival or evidence.is_copy or not has_same_amount:
+        return _conclude_different(evidence)
+    return Comparison(Match.SAME, rejection)
+
+
+def _match_fingerprint(evidence: Evidence) -> bool | None:
+    """Return None unless the payment has a fingerprint under one of the current search secrets."""
+    paid = evidence.paid_fingerprint
+    if paid and any(own.startswith(paid[:SECRET_ID_BYTES]) for own in evidence.fingerprints):
+        return paid in evidence.fingerprints
+    return None
+
+
+def _was_reported(evidence: Evidence, status: str) -> bool:
+    return evidence.reported is not None and evidence.reported.status == status
+
+
+def _has_same_amount(evidence: Evidence, payment: PaymentUse) -> bool:
+    return evidence.amount is not None and evidence.amount == payment.amount
+
+
+def _conclude_different(evidence: Evidence) -> Comparison:
+    rival = Rival.TRANSACTION_ID if evidence.is_copy else evidence.rival
+    return Comparison(Match.DIFFERENT, _DUPLICATE_STATUSES[rival])

@@ -1,0 +1,199 @@
+"""Decides what the gateway does next with a payment message.
+
+The modules in `payment` gather the facts and carry out the step. Facts may be stale by then, so
+every step is safe to repeat and to race: the ledger admits one transaction per id, and the store
+one message per key.
+"""
+
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from typing import Final, NamedTuple, TypeAlias
+
+from tallystick.services.iso.messages.payment_status import (
+    PENDING,
+    REJECTED,
+    Verdict,
+    gateway_rejection_status,
+)
+from tallystick.services.iso.status.claims import Standing
+from tallystick.services.iso.status.comparison import (
+    Evidence,
+    Match,
+    Rival,
+    compare_message,
+    get_id_status,
+)
+from tallystick.services.iso.status.lookups import Foreign, Unknown, Unused, is_settled_payment
+
+ORIGINAL_LOST: Final = Verdict(
+    PENDING,
+    None,
+    "Do not pay again: this TxId was used without a UETR. Resend that message.",
+    is_waiting=True,
+)
+_AWAITS_HOLDER: Final = Verdict(PENDING, None, "An earlier message with this UETR is still open.")
+_NEITHER_PAID: Final = gateway_rejection_status(
+    "NARR",
+    "Two different messages had this payment's id, and neither was paid. The id cannot be used "
+    "again.",
+)
+
+
+class Signature(Enum):
+    """Whether the store has a signed transaction for the message."""
+
+    NONE = auto()
+    CURRENT = auto()
+    OUTDATED = auto()
+    """It was signed with a key that the gateway no longer uses."""
+
+
+class Holder(Enum):
+    """Which stored message has the ledger id as its key. Only that one can be paid."""
+
+    SELF = auto()
+    NONE = auto()
+    UNSIGNED = auto()
+    SIGNED = auto()
+    ANSWERED = auto()
+
+
+class PeerConflict(NamedTuple):
+    """The payee's bank has refused the message, because it has another with the same identifier."""
+
+    may_be_paid: bool
+    """Whether that one may have settled although the gateway finds the id unused."""
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class Facts:
+    """What is known about a message, given the id of its attempt."""
+
+    evidence: Evidence
+    signature: Signature = Signature.NONE
+    holder: Holder = Holder.SELF
+    is_later_attempt: bool = False
+    standing: Standing | Verdict = Standing.UNRELATED
+    """PDNG while a claim that the message needs is unknown."""
+    original: Evidence | None = None
+    """For a copy, the evidence about the id of its other form."""
+    may_bypass_claim: bool = False
+    """Whether the claim names another id, and the message's form has been declared. Its payment
+    may then have been signed before that claim was made.
+    """
+    obstacle: Verdict | PeerConflict | None = None
+    """Why the message cannot be paid now, such as a missing approval or an unknown payee."""
+
+    @property
+    def is_free_of_claims(self) -> bool:
+        """Whether no other message can have claimed its `TxId`."""
+        return self.standing in (Standing.UNRELATED, Standing.OWNER)
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """Report a status. Unless it is final, decide again later."""
+
+    verdict: Verdict
+
+
+@dataclass(frozen=True, slots=True)
+class Refuse:
+    """Use up the id with a marker, and decide again with whichever transaction gets the id."""
+
+    verdict: Verdict
+
+
+class Action(Enum):
+    """The steps that have no status."""
+
+    PAY = auto()
+    """Route, deliver, sign, store and submit the payment. Decide again at any obstacle."""
+    SUBMIT = auto()
+    SIGN_AGAIN = auto()
+    TAKE_ID = auto()
+    """Make the message the id's holder, in place of the present one, if any."""
+
+
+Step: TypeAlias = Answer | Refuse | Action
+
+
+def decide_next_step(facts: Facts) -> Step:
+    """Return the next step for a payment message."""
+    evidence = facts.evidence
+    if facts.holder is not Holder.SELF:
+        return _decide_without_id(facts)
+    if facts.signature is Signature.OUTDATED and isinstance(evidence.lookup, Unused):
+        return Action.SIGN_AGAIN
+    if facts.signature is not Signature.NONE and isinstance(evidence.lookup, Unused | Unknown):
+        return Action.SUBMIT  # it expires before the ledger releases an id that was used since
+    if isinstance(facts.standing, Verdict):
+        return Answer(facts.standing)
+    is_unused = isinstance(evidence.lookup, Unused)
+    if facts.original is not None:
+        verdict = _choose_copy_status(facts, facts.original)
+    elif evidence.rival or not is_unused:
+        verdict = compare_message(evidence).verdict
+    else:
+        return _decide_new_payment(evidence, facts.obstacle)
+    if is_unused and facts.may_bypass_claim and verdict.status == REJECTED:
+        return Refuse(verdict)
+    return Answer(verdict)
+
+
+def _decide_new_payment(evidence: Evidence, obstacle: Verdict | PeerConflict | None) -> Step:
+    if obstacle is None:
+        return Action.PAY
+    if isinstance(obstacle, Verdict):
+        return Refuse(obstacle) if obstacle.is_final else Answer(obstacle)
+    if not obstacle.may_be_paid:  # the marker stops both messages, so AM05 would point to nothing
+        return Refuse(_NEITHER_PAID)
+    duplicate = compare_message(replace(evidence, rival=Rival.PAYEE_BANK)).verdict
+    return Refuse(replace(duplicate, text=obstacle.text))
+
+
+def _choose_copy_status(facts: Facts, original: Evidence) -> Verdict:
+    """Return the status of a copy. It may have been paid itself, before the claim was made."""
+    own, other = compare_message(facts.evidence), compare_message(original)
+    is_unpaid = (
+        isinstance(facts.evidence.lookup, Unused | Foreign) or own.verdict.status == REJECTED
+    )
+    if not is_unpaid and (own.match is Match.SAME or other.match is not Match.SAME):
+        return own.verdict
+    if facts.standing is Standing.POSSIBLE_COPY and other.match is not Match.DIFFERENT:
+        return ORIGINAL_LOST
+    return other.verdict
+
+
+def _decide_without_id(facts: Facts) -> Step:
+    """Decide for a message that is not stored under its attempt's id.
+
+    It is answered only once that id has a final outcome. Until then, a restored store could take it
+    for the holder, and the holder could still miss its value date.
+    """
+    lookup, comparison = facts.evidence.lookup, compare_message(facts.evidence)
+    if isinstance(lookup, Unknown):
+        return Answer(comparison.verdict)
+    # A message that conflicted at intake gets the first id only if that cannot be paid.
+    may_take_id = facts.is_later_attempt or get_id_status(lookup).has_missed_date
+    if facts.holder is Holder.NONE and may_take_id:
+        return Action.TAKE_ID
+    if facts.holder is Holder.UNSIGNED and _is_proven_by_content(facts.evidence):
+        return Action.TAKE_ID  # the holder has taken the id of a paid message since a restore
+    if is_settled_payment(lookup) and comparison.match is not Match.SAME:
+        return Answer(comparison.verdict)  # the holder may never get a final status
+    if facts.holder in (Holder.UNSIGNED, Holder.SIGNED):
+        return Answer(_AWAITS_HOLDER)
+    if not isinstance(lookup, Unused):
+        return Answer(comparison.verdict)
+    if isinstance(facts.standing, Verdict):
+        return Answer(facts.standing)
+    # If the message owns its TxId, the holder was no copy of a payment with another id.
+    return Refuse(_NEITHER_PAID if facts.standing is Standing.OWNER else comparison.verdict)
+
+
+def _is_proven_by_content(evidence: Evidence) -> bool:
+    """Return whether more than its amount and payee show that a message was paid."""
+    strict = replace(evidence, paid_fingerprint=evidence.paid_fingerprint or None)
+    return compare_message(strict).match is Match.SAME
