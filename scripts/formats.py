@@ -82,6 +82,7 @@ from vectors.examples import (
     make_commit_certificate,
 )
 from vectors.instructions import ExampleTransactions
+from vectors.markers import build_marker_vectors
 from vectors.messages import build_message_vectors
 from vectors.non_inclusion import build_absence_vectors
 from vectors.receipts import ReceiptBuilder
@@ -413,6 +414,7 @@ def vectors() -> dict[str, Any]:
         "second": build_receipt_v2_vectors(network),
         "request": build_request_vectors(network),
         "message": build_message_vectors(network),
+        "marker": build_marker_vectors(),
     }
 
 

@@ -1,0 +1,173 @@
+"""Searches every order of events around the gateway's decisions, and shows that known bugs fail."""
+
+from dataclasses import replace
+from itertools import product
+
+import pytest
+
+from tallystick.services.iso.messages import message_ids
+from tallystick.services.iso.status import claims, comparison, next_step
+from tallystick.services.iso.status.comparison import Confirmation, Rival
+from tallystick.services.iso.status.lookups import Remembered, Unavailable, Unused
+from tallystick.services.iso.status.next_step import Answer
+from tests.spec.gateway_spec import GatewayModel, Order, Scenario
+from tests.spec.search import search
+
+WITH_UETR, WITHOUT_UETR = Order(), Order(has_uetr=False)
+OTHER = Order(transaction_id="T2", creditor="Boucherie")
+PAIRS = {
+    "totals": (WITH_UETR, Order(has_total=True)),
+    "totals-txid": (WITHOUT_UETR, WITHOUT_UETR._replace(has_total=True)),
+    "copy": (Order(has_total=True), WITHOUT_UETR),
+    "reused-uetr": (WITH_UETR, OTHER),
+    "other-amount": (WITH_UETR, Order(amount="2.00")),
+    "reused-txid": (WITHOUT_UETR, WITHOUT_UETR._replace(creditor="Boucherie")),
+    "reused-txid-with-uetr": (WITHOUT_UETR, Order(creditor="Boucherie")),
+    "copy-of-unpaid": (OTHER, OTHER._replace(has_uetr=False)),
+}
+ALL_FAULTS = "restore rotate prune forget"
+
+
+def build_model(pair: str, payment_id: str, proof: str, faults: str) -> GatewayModel:
+    lost = WITH_UETR if pair == "copy-of-unpaid" else None
+    return GatewayModel(Scenario(PAIRS[pair], payment_id, proof, frozenset(faults.split()), lost))
+
+
+def find_failure(*case: str) -> tuple[str, object]:
+    """Return the broken property and an example, or an empty string."""
+    model = build_model(*case)
+    result = search(model, states_max=500_000)
+    assert result.states > 1, "the gateway refuses both messages"
+    if result.violation:
+        return result.violation, result.trace
+    dead_end = model.find_dead_end()
+    return "no end" if dead_end else "", dead_end
+
+
+def list_cases():
+    """CI has every pair, `payment_id`, proof and fault. The long run has all combinations."""
+    yield "totals", "any", "both", "restore prune"
+    yield "totals-txid", "txid", "marker", "restore forget"
+    yield "copy", "any", "marker", "restore"
+    yield "copy", "uetr", "commitment", "restore"
+    yield "reused-uetr", "uetr", "marker", "restore rotate"
+    yield "reused-uetr", "uetr", "both", "restore prune"
+    yield "other-amount", "uetr", "commitment", "restore"
+    yield "reused-txid", "any", "commitment", "restore"
+    yield "reused-txid-with-uetr", "txid", "marker", "restore"
+    yield "copy-of-unpaid", "any", "both", ""
+    yield "copy-of-unpaid", "txid", "marker", ""
+    for pair, proof in product(PAIRS, ("both", "commitment", "marker")):
+        forms = {"uetr" if order.has_uetr else "txid" for order in PAIRS[pair]}
+        for payment_id in "any", *sorted(forms):
+            yield pytest.param(pair, payment_id, proof, ALL_FAULTS, marks=pytest.mark.long)
+
+
+@pytest.mark.parametrize(("pair", "payment_id", "proof", "faults"), list(list_cases()))
+def test_every_payment_is_paid_at_most_once_and_ends_with_a_true_status(
+    pair, payment_id, proof, faults
+):
+    assert find_failure(pair, payment_id, proof, faults) == ("", None)
+
+
+def distort_evidence(patch, condition, **changes):
+    def compare(evidence):
+        return comparison.compare_message(
+            replace(evidence, **changes) if condition(evidence) else evidence
+        )
+
+    patch.setattr(next_step, "compare_message", compare)
+
+
+def read_as_unused(patch, kind):
+    def decide(facts):
+        if isinstance(facts.evidence.lookup, kind):
+            facts = replace(facts, evidence=replace(facts.evidence, lookup=Unused()))
+        return original(facts)
+
+    original = next_step.decide_next_step
+    patch.setattr(next_step, "decide_next_step", decide)
+
+
+def compare_copy_by_amount(patch):
+    changes = {"paid_fingerprint": b"", "confirmation": Confirmation.IMPOSSIBLE}
+    distort_evidence(patch, lambda evidence: evidence.is_copy, **changes)
+
+
+def compare_totals(patch):
+    patch.setattr(message_ids, "list_equivalent_messages", lambda message: [message])
+
+
+def record_am05_for_unpaid_id(patch):
+    patch.setattr(next_step, "_NEITHER_PAID", comparison.REUSED_UETR)
+
+
+def compare_by_amount_after_rotation(patch):
+    distort_evidence(
+        patch,
+        lambda evidence: comparison._match_fingerprint(evidence) is None,
+        paid_fingerprint=b"",
+    )
+
+
+def take_holder_for_paid(patch):
+    distort_evidence(patch, lambda evidence: evidence.rival is Rival.STORED, rival=Rival.PAID)
+
+
+def trust_late_claim(patch):
+    patch.setattr(claims, "may_bypass_claim", lambda *_: False)
+
+
+def repeat_am05_to_status_request(patch):
+    patch.setattr(comparison, "find_inquiry_status", lambda *_: None)
+
+
+def reject_without_marker(patch):
+    patch.setattr(next_step, "Refuse", Answer)
+
+
+def skip_claim(patch):
+    patch.setattr(claims, "find_claim", lambda *_, **__: None)
+
+
+def pay_after_failed_lookup(patch):
+    read_as_unused(patch, Unavailable)
+
+
+def pay_remembered_id(patch):
+    read_as_unused(patch, Remembered)
+
+
+@pytest.mark.parametrize(
+    ("plant", "case", "failures"),
+    [
+        # Release 0.5.0 has these bugs.
+        (compare_copy_by_amount, ("copy-of-unpaid", "any", "both", ""), ["false ACSC"]),
+        (compare_totals, ("totals", "uetr", "commitment", ""), ["false AM05"]),
+        (record_am05_for_unpaid_id, ("reused-uetr", "uetr", "both", "restore"), ["no end"]),
+        (
+            compare_by_amount_after_rotation,
+            ("copy-of-unpaid", "uetr", "marker", "rotate"),
+            ["false ACSC"],
+        ),
+        (take_holder_for_paid, ("other-amount", "uetr", "commitment", "restore"), ["false AM05"]),
+        (trust_late_claim, ("copy-of-unpaid", "txid", "marker", ""), ["false AM05"]),
+        (repeat_am05_to_status_request, ("other-amount", "uetr", "marker", ""), ["no end"]),
+        # Each of these removes a safeguard.
+        (reject_without_marker, ("totals", "uetr", "marker", ""), ["false RJCT"]),
+        (skip_claim, ("copy", "any", "marker", ""), ["paid twice", "false RJCT"]),
+        (
+            pay_after_failed_lookup,
+            ("totals", "uetr", "marker", "restore prune"),
+            ["paid twice", "false RJCT"],
+        ),
+        (
+            pay_remembered_id,
+            ("totals", "uetr", "marker", "restore forget"),
+            ["paid twice", "false RJCT"],
+        ),
+    ],
+)
+def test_search_finds_planted_bug(monkeypatch, plant, case, failures):
+    plant(monkeypatch)
+    assert find_failure(*case)[0] in failures
