@@ -261,8 +261,7 @@ class Observer:
         has_receipt, proof = payment.source == "receipt", self.scenario.proof
         if holder:
             has_signed = holder.signed and holder.signed.order == payment.order
-            is_recognized = has_signed and (has_receipt or proof != "marker")
-            if is_recognized or (holder.answer and holder.answer.status == "ACSC"):
+            if has_signed or (holder.answer and holder.answer.status == "ACSC"):
                 if has_same_content(build_message(holder.order), message):
                     return Evidence(lookup, is_own_transaction=True, rival=rival)
                 rival = Rival.PAID

@@ -298,7 +298,14 @@ class DuplicateCheck:
             outcome = ledger_rejection_status(BY_NUMBER[usage.reason])
         amount = Amount(usage.asset or "", usage.amount_minor) if usage.amount_minor else None
         has_left_queue = BY_NUMBER.get(usage.reason) in _LEFT_QUEUE
-        return PaymentUse(outcome, usage.payee, amount, usage.request or b"", has_left_queue)
+        return PaymentUse(
+            outcome,
+            usage.payee,
+            amount,
+            usage.request or b"",
+            has_left_queue,
+            digest_end=usage.digest_end,
+        )
 
 
 def convert_outcome(outcome: ReceiptOutcome) -> Settlement | Verdict:

@@ -18,6 +18,7 @@ from tallystick.network.proofs.payment_events import own_legs
 from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tallystick.services.iso.interbank import bounds
 from tallystick.services.iso.messages.message_ids import (
@@ -71,6 +72,7 @@ from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.connections import Database
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.signed_transaction import decode_signed
 from tallystick.wallet.errors import WalletError
 
 ResolvedPayment = tuple[message_store.MessageRow, Message, Route | Verdict, Amount | Verdict]
@@ -216,7 +218,7 @@ class LedgerStatus:
         results = {}
         for row, message, id_, evidence in candidates:
             if id_ == row.key:
-                is_own = _has_signed(row, evidence.lookup)
+                is_own = self._has_signed(row, evidence.lookup)
                 results[row.number] = replace(evidence, is_own_transaction=is_own)
             elif id_ in paid and has_same_content(paid[id_], message):
                 results[row.number] = replace(evidence, is_own_transaction=True)
@@ -231,7 +233,7 @@ class LedgerStatus:
         paid_rows = [
             row
             for row in rows
-            if _has_signed(row, lookups[row.key])
+            if self._has_signed(row, lookups[row.key])
             or any(response.status == SETTLED for response in responses.get(row.number, ()))
         ]
         pairs = message_store.decrypt_intact_rows(self.vault, paid_rows)
@@ -304,6 +306,20 @@ class LedgerStatus:
                     results.append((payment, Confirmation.REFUSED))
         return results
 
+    def _has_signed(self, row: message_store.MessageRow, lookup: Lookup) -> bool:
+        """Return whether the ledger has the payment that was signed for a stored message."""
+        if row.signed is None or not isinstance(lookup, PaymentUse):
+            return False
+        if _decode_leg(row.signed) != (lookup.amount, lookup.payee):
+            return False
+        own = decode(row.signed)
+        if lookup.commitment:
+            return lookup.commitment == get_payment_reference(own)
+        if lookup.receipt is not None:
+            return lookup.receipt.valid_until_ms == own.valid_until_ms
+        digest = decode_signed(row.signed, self._wallet.digester).reference.digest
+        return lookup.digest_end == id_suffix(digest)
+
     def _classify_signature(self, row: message_store.MessageRow) -> Signature:
         if row.signed is None:
             return Signature.NONE
@@ -368,15 +384,3 @@ def _get_leg(
 
 def _is_ended_payment(lookup: Lookup) -> bool:
     return isinstance(lookup, PaymentUse) and get_id_status(lookup).is_final
-
-
-def _has_signed(row: message_store.MessageRow, lookup: Lookup) -> bool:
-    """Return whether the ledger has the payment that was signed for a stored message."""
-    if row.signed is None or not isinstance(lookup, PaymentUse):
-        return False
-    if _decode_leg(row.signed) != (lookup.amount, lookup.payee):
-        return False
-    own = decode(row.signed)
-    if lookup.commitment:
-        return lookup.commitment == get_payment_reference(own)
-    return lookup.receipt is not None and lookup.receipt.valid_until_ms == own.valid_until_ms

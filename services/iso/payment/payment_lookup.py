@@ -105,6 +105,7 @@ class IdUse(NamedTuple):
     amount_minor: int | None
     request: bytes | None
     time_ms: int
+    digest_end: int
 
 
 def find_outcome_for_used_id(snapshot: ReadSnapshot, account: bytes, id_: bytes) -> IdUse | None:
@@ -134,6 +135,7 @@ def find_indexed_use(snapshot: ReadSnapshot, account: bytes, id_: bytes) -> IdUs
             payments.amount_minor,
             payments.request,
             blocks.time_ms,
+            payments.digest_end,
         )
         .select_from(snapshot.tables.payments)
         .join(snapshot.tables.blocks, blocks.height == payments.position // first_block_position(1))

@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Coroutine, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
-from datetime import datetime, tzinfo
+from datetime import tzinfo
 from functools import partial
 from typing import Protocol
 
@@ -50,7 +50,6 @@ from tallystick.services.iso.payment.instant_payments import InstantPayments
 from tallystick.services.iso.payment.ledger_status import LedgerStatus, ResolvedPayment
 from tallystick.services.iso.payment.lost_records import LostRecords
 from tallystick.services.iso.payment.network_rules import NetworkRules
-from tallystick.services.iso.payment.pacs008_builder import build_pacs008
 from tallystick.services.iso.payment.payment_records import store_signed
 from tallystick.services.iso.payment.payment_routes import (
     PaymentWithRow,
@@ -63,15 +62,19 @@ from tallystick.services.iso.payment.payment_signer import PaymentSigner, Signin
 from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.returns import ReturnReserver, may_omit_message
-from tallystick.services.iso.payment.routed_payment import RoutedPayment, verify_evidence
+from tallystick.services.iso.payment.routed_payment import (
+    RoutedPayment,
+    build_interbank_messages,
+    verify_evidence,
+)
 from tallystick.services.iso.payment.step_plan import Obstructed, plan_obstructed, plan_steps
 from tallystick.services.iso.payment.transaction_claims import TransactionClaims
 from tallystick.services.iso.payment.value_dates import ValueDates
 from tallystick.services.iso.screening.screener import MessageScreening
 from tallystick.services.iso.status.comparison import get_id_status
-from tallystick.services.iso.status.lookups import Lookup, Lookups, MarkerUse, PaymentUse, Unused
+from tallystick.services.iso.status.lookups import Lookup, Lookups, Unused
 from tallystick.services.iso.status.markers import Claim
-from tallystick.services.iso.status.next_step import Action, Facts, PeerConflict
+from tallystick.services.iso.status.next_step import Action, PeerConflict
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import Row
 from tallystick.services.sql.connections import Database
@@ -219,7 +222,7 @@ class PaymentProcessor:
     ) -> AsyncGenerator[StatusesByMessage, None]:
         forms = self.transaction_claims.forms.history
         facts = await self.statuses.gather_facts(payments, lookups, claims, declared_forms=forms)
-        on_ledger = [payment for payment in payments if _is_on_ledger(facts[payment[0].number])]
+        on_ledger = [payment for payment in payments if facts[payment[0].number].is_on_ledger]
         if revoked := await self._value_dates.revoke_for_withdrawn_dates(
             on_ledger, lookups, lookup_ms
         ):
@@ -237,7 +240,8 @@ class PaymentProcessor:
             )
             unsigned.append((replace(row, signed=None), message))
         if plan.answers:
-            yield plan.answers | await self._annotate_statuses(on_ledger, plan.answers)
+            answered = [payment for payment in on_ledger if payment[0].number in plan.answers]
+            yield plan.answers | await self._annotate_statuses(answered, plan.answers)
         blocked = await self._ledger.claims.claim_msg_ids(unsigned)
         stopped = [
             (item, blocked[item[0].number]) for item in unsigned if item[0].number in blocked
@@ -473,7 +477,9 @@ class PaymentProcessor:
         """
         messages: Sequence[Message | DeliveryFailure] = [payment.message for payment in routed]
         if any(payment.message.order for payment in routed):
-            messages = await asyncio.to_thread(self._build_interbank_messages, routed)
+            messages = await asyncio.to_thread(
+                build_interbank_messages, routed, self._writer, self._zone
+            )
         outbound = [
             payment.to_outbound(self._wallet.account, message)
             for payment, message in zip(routed, messages, strict=True)
@@ -484,22 +490,6 @@ class PaymentProcessor:
         return [
             result if isinstance(result, DeliveryFailure) else next(results) for result in messages
         ]
-
-    def _build_interbank_messages(
-        self, routed: Sequence[RoutedPayment]
-    ) -> list[Message | DeliveryFailure]:
-        """Return the interbank message for each payment, converting customer orders to pacs.008."""
-        messages: list[Message | DeliveryFailure] = []
-        for payment in routed:
-            message: Message | DeliveryFailure = payment.message
-            if payment.message.order:
-                received_at = datetime.fromtimestamp(payment.row.came_ms / 1_000, self._zone)
-                agents = payment.route.instructed, payment.route.creditor_agent
-                message = build_pacs008(
-                    payment.message, self._writer, payment.row.key, received_at, *agents
-                )
-            messages.append(message)
-        return messages
 
     def _explain_delivery_failure(
         self, row: message_store.MessageRow, failure: DeliveryFailure
@@ -517,12 +507,6 @@ class PaymentProcessor:
         return Verdict(
             PENDING, None, f"The payee's bank has not accepted the message yet: {failure.message}"
         )
-
-
-def _is_on_ledger(facts: Facts) -> bool:
-    """Return whether a transaction has a message's id, and no claim names another message."""
-    is_used = isinstance(facts.evidence.lookup, MarkerUse | PaymentUse)
-    return is_used and facts.is_free_of_claims
 
 
 async def _run_concurrently(jobs: Sequence[Coroutine[object, object, None]]) -> None:

@@ -1,8 +1,10 @@
 """A payment between its routing and its signature."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime, tzinfo
 
+from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message, convert_to_base_version
 from tallystick.network.iso20022.postal_addresses import drop_unstructured_addresses
 from tallystick.network.iso20022.versions import PAIN_001_2009
@@ -14,6 +16,7 @@ from tallystick.services.iso.delivery.first_copy import extract_copy_fields
 from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundPayment
 from tallystick.services.iso.messages.header_totals import list_equivalent_messages
 from tallystick.services.iso.payment.customer_check import OutgoingPayment
+from tallystick.services.iso.payment.pacs008_builder import build_pacs008
 from tallystick.services.iso.payment.payment_routes import Route
 from tallystick.services.iso.payment.payment_signer import SigningTerms
 from tallystick.services.iso.store import interbank_store, message_store
@@ -68,6 +71,21 @@ class RoutedPayment:
         transaction = self.approval.transaction
         settle_by_ms: int = getattr(transaction, "settle_by_ms", 0)
         return max(transaction.valid_until_ms, settle_by_ms)
+
+
+def build_interbank_messages(
+    routed: Sequence[RoutedPayment], writer: RespondingBank, zone: tzinfo
+) -> list[Message | DeliveryFailure]:
+    """Return the interbank message for each payment, converting customer orders to pacs.008."""
+    messages: list[Message | DeliveryFailure] = []
+    for payment in routed:
+        message: Message | DeliveryFailure = payment.message
+        if payment.message.order:
+            received_at = datetime.fromtimestamp(payment.row.came_ms / 1_000, zone)
+            agents = payment.route.instructed, payment.route.creditor_agent
+            message = build_pacs008(payment.message, writer, payment.row.key, received_at, *agents)
+        messages.append(message)
+    return messages
 
 
 def verify_evidence(

@@ -73,6 +73,8 @@ class PaymentUse:
     has_left_queue: bool = False
     """Whether it was revoked from the queue or expired in it."""
     receipt: ReceiptDetails | None = None
+    digest_end: int | None = None
+    """The end of its digest, which identifies it in the books database without a receipt."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,14 @@ from tallystick.services.iso.status.comparison import (
     compare_message,
     get_id_status,
 )
-from tallystick.services.iso.status.lookups import Foreign, Unknown, Unused, is_settled_payment
+from tallystick.services.iso.status.lookups import (
+    Foreign,
+    MarkerUse,
+    PaymentUse,
+    Unknown,
+    Unused,
+    is_settled_payment,
+)
 
 ORIGINAL_LOST: Final = Verdict(
     PENDING,
@@ -89,6 +96,11 @@ class Facts:
     def is_free_of_claims(self) -> bool:
         """Whether no other message can have claimed its `TxId`."""
         return self.standing in (Standing.UNRELATED, Standing.OWNER)
+
+    @property
+    def is_on_ledger(self) -> bool:
+        """Whether a transaction has its id, and no claim names another message."""
+        return isinstance(self.evidence.lookup, MarkerUse | PaymentUse) and self.is_free_of_claims
 
 
 @dataclass(frozen=True, slots=True)

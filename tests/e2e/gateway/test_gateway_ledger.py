@@ -19,6 +19,7 @@ from localnet.network import LocalNetwork
 from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.common.errors import OperationalError
 from tallystick.hub import HubClient
+from tallystick.network.iso20022.messages import read
 from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.return_statements import RETURN_QUERY
 from tallystick.network.proofs.uetr_ids import derive_payment_id
@@ -537,10 +538,14 @@ async def test_fingerprint_identifies_the_message_after_pruning(
     monkeypatch.setattr(DirectoryRouter, "resolve_routes", resolve)
     async with run_gateway(gateway_dir, books=books) as hub:
         assert await hub.answers(paid) == ["ACSC"]
-        await wait_until_indexed(net)
         id_ = derive_payment_id("pacs.008", uetr)
-        await hub.database.write_durably(message_store.delete_messages, [id_])
         monkeypatch.setattr(UsedIds, "outcome_ever", AsyncMock(return_value=NoOutcome(Word.LEDGER)))
+        row = (await hub.database.read(message_store.find_messages, [id_]))[id_]
+        statuses = hub.gateway.worker._parts.processor.statuses
+        stored = [(row, *read([paid.encode()]))]
+        facts = await statuses.gather_facts(stored, await statuses.look_up(stored), {})
+        assert facts[row.number].evidence.is_own_transaction
+        await hub.database.write_durably(message_store.delete_messages, [id_])
         assert await hub.answers(paid.replace("Boulangerie", "Boucherie")) == ["RJCT AM05"]
         assert await hub.answers(paid) == ["ACSC"]
 
