@@ -21,6 +21,7 @@ from typing import Any, Self, TypeVar
 from localnet.errors import ScriptError
 from localnet.network import BOOKS, LocalNetwork
 from tallystick.common.errors import require_present
+from tallystick.contracts.protocol_levels import NEWEST
 
 SCRIPTS = Path(__file__).resolve().parent.parent
 WARM_UP_S = 4
@@ -175,12 +176,10 @@ def measure_throughput(
 def run_network(network: N, books: bool = False, latest_level: bool = False) -> Iterator[N]:
     """Run a new network's validators during the `with` block, and optionally its books service."""
     try:
-        network.start_all(observer=False)
+        network.start_all(observer=False, level=NEWEST if latest_level else 1)
         if books:
             network.start(BOOKS)
             network.wait_ready(BOOKS)
-        if latest_level:
-            network.raise_to_latest_level()
         yield network
     finally:
         network.stop()

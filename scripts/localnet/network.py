@@ -25,7 +25,7 @@ from urllib.parse import urlsplit
 from localnet.errors import ScriptError
 from localnet.process_usage import read_cpu_s, read_memory_mb
 from localnet.waiting import TIMEOUT_S, wait_until
-from tallystick.contracts.protocol_levels import LEVELS
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 
 OBSERVER = "regulator"
@@ -288,27 +288,29 @@ class LocalNetwork:
         role = {OBSERVER: "observer", BOOKS: "books"}.get(name)
         return tallystick_command(role) if role else [sys.executable, "-m", "tallystick.node"]
 
-    def start_all(self, observer: bool = True, timeout_s: float = TIMEOUT_S) -> None:
-        """Start every validator and, optionally, the observer, and wait until all are ready."""
+    def start_all(
+        self, observer: bool = True, timeout_s: float = TIMEOUT_S, level: int = NEWEST
+    ) -> None:
+        """Start every validator and, optionally, the observer, wait until all are ready, and
+        upgrade the network to protocol level `level`.
+        """
         names = [*self.members, OBSERVER] if observer else self.members
         for name in names:
             self.start(name)
         for name in names:
             self.wait_ready(name, timeout_s)
+        self.raise_level(level)
 
-    def raise_level(self, level: int = 3) -> None:
-        """Upgrade the running network to protocol level `level`, one level at a time, as its
-        governor. A new network starts at level 1.
+    def raise_level(self, level: int = NEWEST) -> None:
+        """Upgrade the running network as its governor, unless it has reached protocol level
+        `level`. `network init` creates a network at level 1.
         """
-        current_level = max(self._fetch_levels())
-        for next_level in range(current_level + 1, level + 1):
-            args = "network", "level", "raise", str(next_level), "--as", "central-bank"
-            run_tallystick(self.folder, *args)
+        targets = [str(number) for number in range(max(self._fetch_levels()) + 1, level + 1)]
+        if targets and level == NEWEST:
+            targets = ["--latest"]
+        for target in targets:
+            run_tallystick(self.folder, "network", "level", "raise", target, "--as", "central-bank")
         self.wait_for_level(level)
-
-    def raise_to_latest_level(self) -> None:
-        """Upgrade the running network to the highest protocol level that this release supports."""
-        self.raise_level(max(LEVELS))
 
     def wait_for_level(self, level: int) -> None:
         """Wait until every running validator is at protocol level `level` or higher. A validator

@@ -14,13 +14,13 @@ import verifier
 from localnet.network import LocalNetwork
 from tallystick.network.wire.genesis import Parameters
 from tallystick.services.books.webhooks import delivery
-from tallystick.testing import running_network
 from tests.lifecycle.clients import WebhookReceiver
 from tests.lifecycle.gateway import PacsSender
 from tests.lifecycle.harness import ISSUER, PAYEE_BANK, PAYER_BANK, LifecycleHarness, Site
 from tests.lifecycle.histories import History
 from tests.lifecycle.readers import READERS, http_books_balance
 from tests.lifecycle.senders import CliSender, Erc20Sender, HttpSender, NpmSender, SdkSender, Sender
+from tests.networks import run_network
 
 Senders = Mapping[str, type[Sender]]
 
@@ -41,7 +41,9 @@ def run_histories(folder: Path, histories: Sequence[History]) -> Iterator[Lifecy
     """Start a network in `folder`, and play every history through every sender that supports it."""
     with ExitStack() as stack:
         parameters = Parameters(window_ms=1_000)
-        net = stack.enter_context(running_network(folder, 1, "pbft", parameters, latest_level=True))
+        net = stack.enter_context(
+            run_network(folder, members=1, engine="pbft", parameters=parameters)
+        )
         files, keys = LocalNetwork(folder), folder / "books" / "keys"
         receiver = stack.enter_context(WebhookReceiver(keys))
         patch = stack.enter_context(pytest.MonkeyPatch.context())

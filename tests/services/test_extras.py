@@ -16,8 +16,9 @@ import pytest
 from packaging.utils import canonicalize_name
 
 from localnet.waiting import wait_until
-from tallystick.testing import RunningNetwork, free_base_port, running_network
+from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.keys.signers import LocalSigner
+from tests.networks import run_network
 from tests.services.extras import Installation, build_wheel, lower_bound, read_declared_requirements
 from tests.unit.network.iso20022.samples import sample_document
 
@@ -29,7 +30,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("extras") / "network", members=1) as running:
+    with run_network(tmp_path_factory.mktemp("extras") / "network", members=1) as running:
         running.fund(running.account("bank-a"), "1000.00")
         yield running
 
@@ -196,7 +197,7 @@ assert w3.eth.wait_for_transaction_receipt(sent)["status"] == 1
 
 def web3(installation: Installation, _: RunningNetwork) -> None:
     # The provider reads from the books service, which the `books` scenario starts by itself.
-    with running_network(installation.folder / "network", members=1) as network:
+    with run_network(installation.folder / "network", members=1) as network:
         network.start_books()
         network.fund(network.account("bank-a"), "20.00")
         installation.run_python(WEB3_PAYMENT, network.folder, network.token("bank-a"))

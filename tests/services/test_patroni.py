@@ -26,8 +26,9 @@ from tallystick.services.database.tables.user_data import REFERENCES
 from tallystick.services.runtime.books_config import load_config
 from tallystick.services.sql.connections import Database, SqliteDatabase, open_database
 from tallystick.services.sql.postgres_hosts import connect
-from tallystick.testing import RunningNetwork, free_base_port, running_network
+from tallystick.testing import RunningNetwork, free_base_port
 from tests.books.process import BooksProcess
+from tests.networks import run_network
 from tests.services.bank import Bank
 
 pytestmark = [pytest.mark.allow_lag, pytest.mark.real_timeouts]
@@ -46,7 +47,7 @@ def patroni_cluster(make_server_dir: Callable[[str], ServerDirectory]) -> Iterat
 @pytest.fixture
 def network(tmp_path: Path, patroni_cluster: PatroniCluster) -> Iterator[RunningNetwork]:
     """A network whose books service uses the three-server Patroni cluster."""
-    with running_network(tmp_path / "network") as running:
+    with run_network(tmp_path / "network") as running:
         running.fund(running.account("bank-a"), "1000.00")
         config = running.folder / "books" / "books.toml"
         sqlite = 'database = "sqlite:///books.sqlite"'

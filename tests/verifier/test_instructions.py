@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from tallystick.network.proofs.json_format import receipt_from_bytes
 from tallystick.network.proofs.verifier import verify_receipt
-from tallystick.testing import running_network
 from tallystick.wallet.core.payment_request import Share
+from tests.networks import run_network
 from tests.verifier.npm_package import CALLS_SCRIPT, app, run_command
 from vectors.examples import sign_digest
 
@@ -37,8 +37,7 @@ def test_manual_capture_and_splits_are_paid_once(app: Path) -> None:
             run_command("node", "calls.js", user, json.dumps(method_calls), folder=app)
         )
 
-    with running_network(app / "tallystick-demo") as network:
-        network.raise_to_latest_level()
+    with run_network(app / "tallystick-demo") as network:
         payer, seller = network.account("bank-a"), network.account("bank-c")
         network.fund(payer, "500.00")
         with (

@@ -20,8 +20,9 @@ from tallystick.network.proofs.json_format import receipt_from_bytes, receipt_to
 from tallystick.network.proofs.verifier import verify_receipt
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.server.http.client_levels import read_client_protocol_level
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.payment_request import PaymentRequest
+from tests.networks import run_network
 from tests.verifier.npm_package import app, run_command
 from vectors.examples import ExampleNetwork, example_payment
 from vectors.receipts import ReceiptBuilder
@@ -40,7 +41,7 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 
 @pytest.fixture(scope="module")
 def network(app: Path) -> Iterator[RunningNetwork]:
-    with running_network(app / "tallystick-demo") as running:
+    with run_network(app / "tallystick-demo") as running:
         running.start_books()
         running.fund(running.account("bank-a"), "100.00")
         yield running
@@ -407,7 +408,6 @@ console.log(JSON.stringify({
 
 def test_request_is_not_paid_again_while_held(app: Path, network: RunningNetwork) -> None:
     (app / "held.js").write_text(HELD_REQUEST_SCRIPT)
-    network.raise_level()
     limit = {"asset": "USD", "tier": 2, "one_payment": "10.00", "people_decide": "500.00"}
     with network.blocking_wallet("central-bank") as governor:
         assert governor.change({"limit": [limit]})

@@ -7,9 +7,9 @@ import pytest
 
 from localnet.network import BUSY_S, LocalNetwork, wait_until
 from tallystick.network.wire.genesis import Parameters
-from tallystick.testing import running_network
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.commands import run_documented_command
+from tests.networks import run_network
 from tests.security.raw_client import RawHttpsClient
 
 pytestmark = pytest.mark.timeout(600)
@@ -21,7 +21,7 @@ def test_new_books_find_a_pruned_payment_once_their_gap_is_filled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tallystick.services.books.sync.gap_filler.RETRY_S", 1.0)
-    with running_network(tmp_path / "net", members=1, parameters=PARAMETERS) as network:
+    with run_network(tmp_path / "net", members=1, parameters=PARAMETERS) as network:
         monkeypatch.chdir(network.folder)
         files, account = LocalNetwork(network.folder), network.account("bank-a")
         network.fund(account, "100.00")

@@ -7,9 +7,9 @@ from pathlib import Path
 from typer.testing import CliRunner
 
 from tallystick.__main__ import app
-from tallystick.testing import running_network
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.commands import run_documented_command
+from tests.networks import run_network
 
 PAGE = Path(__file__).parents[3] / "docs/operations/backup-and-recovery.md"
 IBAN, CONFIG = "DE89370400440532013000", "--config books/books.toml"
@@ -18,7 +18,7 @@ IBAN, CONFIG = "DE89370400440532013000", "--config books/books.toml"
 def test_erasure_survives_restore_of_earlier_backup(tmp_path, monkeypatch):
     commands = re.findall(r"(?m)^tallystick (?:books|personal-data) .*", PAGE.read_text())
     backup, restore, repair = commands
-    with running_network(tmp_path / "net", members=1) as net:
+    with run_network(tmp_path / "net", members=1) as net:
         monkeypatch.chdir(net.folder)
         config = net.folder / "books" / "books.toml"
         config.write_text("keep_years = 0\n" + config.read_text())

@@ -14,7 +14,6 @@ from tallystick.cli.books.commands import books_app
 from tallystick.common.errors import OperationalError
 from tallystick.services.books.sync import resharding
 from tallystick.services.runtime.books_config import load_config
-from tallystick.testing import running_network
 from tallystick.wallet.errors import NotAccepted
 from tallystick.wallet.transport.network_file import NetworkFile
 from tests.e2e.gateway.stepped_gateway import (
@@ -23,6 +22,7 @@ from tests.e2e.gateway.stepped_gateway import (
     pay_directly,
     run_gateway,
 )
+from tests.networks import run_network
 
 
 async def _skip_drop_replaced(*_: object) -> None:
@@ -33,7 +33,7 @@ def test_shard_serves_its_bank_and_adds_another_on_rebuild(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(resharding.rebuild, "drop_replaced_generations", _skip_drop_replaced)
-    with running_network(tmp_path / "network", members=1) as network:
+    with run_network(tmp_path / "network", members=1) as network:
         folder, runner = network.folder / "books", CliRunner()
         default_config, file = load_config(folder / "books.toml"), network.folder / "network.json"
         folder.rename(folder.with_name("full"))
@@ -91,7 +91,7 @@ def test_gateway_works_on_shard_restored_from_full_backup(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(resharding.rebuild, "drop_replaced_generations", _skip_drop_replaced)
-    with running_network(tmp_path / "network", members=1) as network:
+    with run_network(tmp_path / "network", members=1) as network:
         config, uetrs = network.folder / "books/books.toml", [str(uuid4()), str(uuid4())]
 
         def run_books(*args: object) -> None:

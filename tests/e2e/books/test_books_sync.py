@@ -16,6 +16,7 @@ import pytest
 from sqlalchemy import Connection, func, select, update
 
 from tallystick.common.errors import OperationalError
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
@@ -35,10 +36,11 @@ from tallystick.services.database.view_models import MemberState
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.sql.connections import Database, SqliteDatabase, open_database
 from tallystick.services.sql.leases import LEASES, create_lease_table
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tests.books.ledgers import make_test_genesis
 from tests.books.postgres import server
 from tests.e2e.books.follower_process import make_config
+from tests.networks import run_network
 
 __all__ = ["server"]
 
@@ -47,7 +49,7 @@ KILL_COUNT = 5
 
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path / "network") as running:
+    with run_network(tmp_path / "network") as running:
         yield running
 
 
@@ -118,7 +120,7 @@ async def test_repeatedly_killed_follower_loses_nothing(
         assert connection.scalar(select(func.sum(tables.blocks.c.transactions))) == settled
         return settled
 
-    assert await database.read(verify_books) == count + 1
+    assert await database.read(verify_books) == count + NEWEST
     await database.close()
 
 

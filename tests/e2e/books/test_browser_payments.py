@@ -11,9 +11,9 @@ import pytest
 from playwright.sync_api import expect, sync_playwright
 
 from tallystick.network.wire.genesis import chain_of, genesis_hash
-from tallystick.testing import running_network
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.browser import WALLET_SCRIPT, BrowserWallet, sign_and_pay
+from tests.networks import run_network
 from tests.verifier.conftest import chromium
 
 __all__ = ["chromium"]
@@ -21,7 +21,7 @@ __all__ = ["chromium"]
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory):
-    with running_network(tmp_path_factory.mktemp("paying") / "network") as network:
+    with run_network(tmp_path_factory.mktemp("paying") / "network") as network:
         network.start_books()
         yield network
 

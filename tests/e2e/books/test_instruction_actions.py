@@ -16,8 +16,9 @@ from lxml import html
 
 from tallystick import Deal, LocalSigner
 from tallystick.network.wire.ids import AccountId
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tests.books.page_client import PageClient, PageResponse
+from tests.networks import run_network
 from tests.security.raw_client import RawHttpsClient
 
 LIMITS = {"one_payment": "500.00", "in_24_hours": "5000.00", "people_decide": "5000.00"}
@@ -66,8 +67,7 @@ class User:
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("actions") / "net", members=1) as network:
-        network.raise_to_latest_level()
+    with run_network(tmp_path_factory.mktemp("actions") / "net", members=1) as network:
         with network.blocking_wallet("central-bank") as governor:
             assert governor.change({"limit": [{"asset": "USD", "tier": 1, **LIMITS}]})
         network.start_books()

@@ -13,8 +13,9 @@ from tallystick import LocalSigner, open_signer
 from tallystick.deploy.compliance import bank_setup
 from tallystick.services.fraud.config import load_config
 from tallystick.services.fraud.model_builder import DatasetSize
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tests.e2e.compliance.compliance_guide import GUIDE, OFFICER, enter_bank_folder, run, run_until
+from tests.networks import run_network
 
 PASSWORD = "a long password"
 WITHOUT_BANK_FILE = {
@@ -31,8 +32,7 @@ PAYMENTS = [
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("setup") / "network", members=1) as network:
-        network.raise_to_latest_level()
+    with run_network(tmp_path_factory.mktemp("setup") / "network", members=1) as network:
         network.start_books()
         yield network
 

@@ -1,4 +1,4 @@
-"""The controls of protocol level 4 on a running network, through the SDK and the CLI."""
+"""Limit rows and restrictions on a running network, through the SDK and the CLI."""
 
 import asyncio
 import json
@@ -14,15 +14,17 @@ from typer.testing import CliRunner
 
 from tallystick import RestrictionFlag
 from tallystick.__main__ import app
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.outcomes import Expired, Interim
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.errors import Denied, NotSent
 from tallystick.wallet.history.limit_replay import call_books
 from tests.e2e.commands import add_staff_profile
 from tests.e2e.wallets import connect_new_customer, rejection_reason
+from tests.networks import run_network
 
 GUIDE = Path(__file__).resolve().parents[3] / "docs/guides/aml-controls.md"
 REVIEWED = {"asset": "USD", "tier": 1, "one_payment": "1.00", "people_decide": "50000.00"}
@@ -34,14 +36,18 @@ def run_cli(*args: str) -> str:
 
 
 @pytest.fixture
-def net(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path / "net", members=1) as network:
+def level() -> int:
+    return NEWEST
+
+
+@pytest.fixture
+def net(level: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningNetwork]:
+    with run_network(tmp_path / "net", members=1, level=level) as network:
         monkeypatch.chdir(network.folder)
         yield network
 
 
 def test_aml_controls_guide_matches_command_output(net: RunningNetwork) -> None:
-    net.raise_to_latest_level()
     net.start_books()
     names = {"SHOP": net.account("bank-b").hex()}
     Path("own.password").write_text("correct horse\n")
@@ -88,8 +94,8 @@ def test_aml_controls_guide_matches_command_output(net: RunningNetwork) -> None:
         assert str(bank.balance(names["BLOCKED"]).amounts["USD"]) == "5500.00"
 
 
+@pytest.mark.parametrize("level", [3])
 def test_score_rule_can_be_extended_to_all_payments(net: RunningNetwork) -> None:
-    net.raise_level()
     score_rule = {"fraud_score": "75 %", "no_score": "wait", "people_decide": "50000.00"}
     shop = net.account("bank-b")
     with net.blocking_wallet("central-bank") as governor, connect_new_customer(net) as payer:
@@ -130,7 +136,6 @@ def test_score_rule_can_be_extended_to_all_payments(net: RunningNetwork) -> None
 
 
 def test_bank_rules_need_endorsement_and_stay_confidential(net: RunningNetwork) -> None:
-    net.raise_to_latest_level()
     shop = net.account("bank-b")
     with (
         net.blocking_wallet("bank-a") as bank,
@@ -178,7 +183,6 @@ def test_bank_rules_need_endorsement_and_stay_confidential(net: RunningNetwork) 
 
 
 def test_books_service_lists_findings_and_simulates_limit_change(net: RunningNetwork) -> None:
-    net.raise_to_latest_level()
     shop = net.account("bank-b")
     rule = {"asset": "USD", "tier": 3, "measure": "amount received", "per": "payment"}
     with net.blocking_wallet("bank-b") as bank, connect_new_customer(net) as payer:
@@ -208,7 +212,7 @@ async def _wait_for_finding_amounts(net: RunningNetwork, bank: str, count: int) 
 def test_payer_can_cancel_overdue_hold_before_expiry_sweep(tmp_path: Path) -> None:
     parameters = Parameters(window_ms=3_600_000)  # the sweep runs at the end of each window
     with (
-        running_network(tmp_path / "net", 1, parameters=parameters, latest_level=True) as net,
+        run_network(tmp_path / "net", members=1, parameters=parameters) as net,
         net.blocking_wallet("central-bank") as governor,
         connect_new_customer(net) as payer,
     ):
@@ -226,8 +230,7 @@ def test_payer_can_cancel_overdue_hold_before_expiry_sweep(tmp_path: Path) -> No
 
 
 def test_non_inclusion_proof_does_not_reveal_adjacent_held_payment(tmp_path: Path) -> None:
-    with running_network(tmp_path / "net", 1, parameters=Parameters(window_ms=1_000)) as net:
-        net.raise_to_latest_level()
+    with run_network(tmp_path / "net", members=1, parameters=Parameters(window_ms=1_000)) as net:
         with net.blocking_wallet("central-bank") as governor, connect_new_customer(net) as payer:
             assert governor.change({"limit": [REVIEWED]})
             held = payer.pay(net.account("bank-b"), "900.00", "USD", may_wait=True, valid_for_s=3)

@@ -10,18 +10,18 @@ from tallystick import LocalSigner, RestrictionFlag
 from tallystick.deploy.credentials import tokens
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.tx_builder import Terms
 from tests.e2e.commands import run_wallet_command
 from tests.e2e.wallets import connect_new_customer, rejection_reason
+from tests.networks import run_network
 
 ORDER = b"o" * 32
 
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("authority") / "net", members=1) as network:
-        network.raise_to_latest_level()
+    with run_network(tmp_path_factory.mktemp("authority") / "net", members=1) as network:
         network.start_books()
         yield network
 

@@ -16,11 +16,12 @@ from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Subject
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.account_limits import Bound
 from tallystick.wallet.core.outcomes import Expired, Interim, Outcome, Rejected, Settled
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import OutcomeUnknown
+from tests.networks import run_network
 
 LIMITS = {
     "limit": [
@@ -46,7 +47,6 @@ class ReviewHarness:
 
     def __init__(self, net: RunningNetwork) -> None:
         self.net = net
-        net.raise_level()
         self.alice, self.officer = LocalSigner.generate(), LocalSigner.generate()
         self.account: AccountId = net.open_account("bank-a", self.alice)
         self.reviewer_account: AccountId = net.open_account("bank-a", self.officer)
@@ -66,7 +66,7 @@ class ReviewHarness:
 @pytest.fixture(scope="module")
 def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReviewHarness]:
     folder = tmp_path_factory.mktemp("waiting") / "net"
-    with running_network(folder, parameters=Parameters(window_ms=2_000)) as net:
+    with run_network(folder, parameters=Parameters(window_ms=2_000)) as net:
         yield ReviewHarness(net)
 
 
@@ -231,7 +231,7 @@ def test_payment_settles_only_with_low_fraud_score(harness: ReviewHarness) -> No
         assert isinstance(pay_with_score(120), Settled)
         assert isinstance(pay_with_score(8_000), Interim)
         assert isinstance(alice.pay(harness.shop, "1.00", "USD", may_wait=True), Interim)
-        assert isinstance(alice.pay(harness.shop, "1.00", "USD"), Settled), "a Transfer needs none"
+        assert alice.pay(harness.shop, "1.00", "USD").reason is RejectReason.DECLINED
     with net.blocking_wallet("central-bank") as governor:
         disabled_limit = {"asset": "USD", "tier": 1, "fraud_score": "off"}
         assert isinstance(governor.change({"limit": [disabled_limit]}), Settled)

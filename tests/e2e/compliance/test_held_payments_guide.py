@@ -19,7 +19,6 @@ LIMITS = '[[limit]]\nasset = "USD"\ntier = 1\none_payment = "1000"\nin_24_hours 
 @pytest.mark.timeout(600)  # about thirty processes in sequence
 def test_guide_commands_print_documented_output(network: LocalNetwork) -> None:
     governor, bank = ("--as", "central-bank"), ("--as", "bank-a")
-    network.raise_level()
     (network.folder / "limits.toml").write_text(LIMITS)
     run_cli_process(network, "change", "limits.toml", "--yes", *governor)
     customers = {name: create_customer(network, name) for name in ("alice", "carla", "dev")}

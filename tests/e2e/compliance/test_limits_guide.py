@@ -4,13 +4,12 @@ and print what the page shows.
 
 import json
 import re
-import subprocess
 import time
 from pathlib import Path
 
 import pytest
 
-from localnet.network import BOOKS, LocalNetwork, tallystick_command
+from localnet.network import BOOKS, LocalNetwork
 from tests.e2e.commands import iter_documented_commands, run_cli_process
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/guides/aml-controls.md"
@@ -27,10 +26,8 @@ def test_documented_commands_print_documented_output(network: LocalNetwork) -> N
     run_cli_process(network, "issue", payer, "50000", "USD", *governor)
     for amount in ("8000", "10"):
         run_cli_process(network, "pay", payee, amount, "USD", *bank_a)
-    assert "does not support this transaction type" in _run_refused_change(
-        network, "limits.toml", page
-    )
-    run_cli_process(network, "network", "level", "raise", "2", *governor)
+    (limits,) = re.findall(r"```toml limits.toml\n(.*?)```", page, re.DOTALL)
+    (network.folder / "limits.toml").write_text(limits)
     network.start(BOOKS)
     network.wait_for_books()
     for command, expected_lines in iter_documented_commands(page):
@@ -51,14 +48,3 @@ def test_documented_commands_print_documented_output(network: LocalNetwork) -> N
         r"7,500.00 USD +since block \d+ +central-bank",
         run_cli_process(network, "record", "show", "rules", *governor),
     )
-
-
-def _run_refused_change(network: LocalNetwork, name: str, page: str) -> str:
-    """Write the page's example file and return the error from a network below protocol level 2."""
-    (content,) = re.findall(rf"```toml {name}\n(.*?)```", page, re.DOTALL)
-    (network.folder / name).write_text(content)
-    command = tallystick_command("change", name, "--as", "central-bank", "--yes")
-    result = subprocess.run(
-        command, capture_output=True, text=True, check=False, cwd=network.folder
-    )
-    return result.stderr

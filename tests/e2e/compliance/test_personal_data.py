@@ -16,9 +16,10 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.compliance.alerts import AlertSource, NewAlert, raise_alerts
 from tallystick.services.compliance.cases.access_log_queries import verify_access_log_chain
 from tallystick.services.database.read_snapshot import Books
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.commands import run_documented_command
+from tests.networks import run_network
 
 PAGE = Path(__file__).parents[3] / "docs/guides/data-subject-requests.md"
 PERSONAL_DATA = "Mustermann", "mustermann", "DE89370400440532013000"
@@ -26,7 +27,7 @@ PERSONAL_DATA = "Mustermann", "mustermann", "DE89370400440532013000"
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("people") / "net") as running:
+    with run_network(tmp_path_factory.mktemp("people") / "net") as running:
         running.start_books()
         yield running
 

@@ -19,12 +19,13 @@ from tallystick.network.proofs.uetr_ids import derive_claim_id, derive_payment_i
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
-from tallystick.testing import RunningNetwork, free_base_port, running_network
+from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.core.marker_transactions import build_marker
 from tallystick.wallet.core.outcomes import Interim, Rejected, Settled
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.submission.attached_credential import attach_payee_credential
 from tests.e2e.compliance.screening_files import KEY, write_service_files
+from tests.networks import run_network
 from tests.unit.network.iso20022.samples import UETR
 
 BANK, SHOP_BANK = "bank-b", "bank-c"
@@ -60,8 +61,7 @@ class ScreenedNetwork:
 
 @pytest.fixture(scope="module")
 def screened(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ScreenedNetwork]:
-    with running_network(tmp_path_factory.mktemp("screening") / "net", members=4) as net:
-        net.raise_to_latest_level()
+    with run_network(tmp_path_factory.mktemp("screening") / "net", members=4) as net:
         attester, payer = (net.open_account(BANK, KEY) for _ in range(2))
         shops = [net.open_account(SHOP_BANK, KEY) for _ in range(2)]
         net.fund(payer, "100.00")

@@ -18,17 +18,18 @@ from tallystick.deploy.doctor.findings import Verdict
 from tallystick.deploy.systemd.service_requirements import build_books_service
 from tallystick.node.config import load_config
 from tallystick.services.runtime.books_config import load_config as load_books_config
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import NotSent
 from tallystick.wallet.history.payees import AddedPayees
 from tallystick.wallet.transport.network_file import NetworkFile
+from tests.networks import run_network
 
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     folder = tmp_path_factory.mktemp("confidential") / "network"
-    with running_network(folder, operators=2, latest_level=True) as running:
+    with run_network(folder, operators=2) as running:
         yield running
 
 

@@ -10,8 +10,9 @@ from localnet.network import LocalNetwork
 from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.network.wire.genesis import Parameters
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tests.e2e.commands import run_documented_command
+from tests.networks import run_network
 from tests.replication import allow_lag
 from tests.security.raw_client import RawHttpsClient
 
@@ -38,7 +39,7 @@ def prune_past(network: RunningNetwork, height: int, *operators: str) -> None:
 def test_restored_books_catch_up_or_continue_from_a_signed_base_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with running_network(tmp_path / "net", parameters=PARAMETERS, operators=4) as network:
+    with run_network(tmp_path / "net", parameters=PARAMETERS, operators=4) as network:
         monkeypatch.chdir(network.folder)
         files = LocalNetwork(network.folder)
         url, certificate = files.get_endpoint(files.get_books_name("bank-b"))

@@ -7,14 +7,15 @@ import pytest
 
 from tallystick.network.proofs.block_range import BlockRangeResponse
 from tallystick.network.proofs.feed_pages import FEED_PAGE, SIGNED_FEED_SUMMARY, summarize_blocks
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
+from tests.networks import run_network
 from tests.security.raw_client import RawHttpsClient
 
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     folder = tmp_path_factory.mktemp("feed") / "network"
-    with running_network(folder, operators=4, latest_level=True) as running:
+    with run_network(folder, operators=4) as running:
         running.fund(running.account("bank-a"), "100.00")
         yield running
 

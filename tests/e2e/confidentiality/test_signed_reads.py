@@ -35,11 +35,12 @@ from tallystick.services.iso.delivery.root_keys import LedgerRootKeys
 from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.runtime.books_config import load_config
 from tallystick.services.runtime.books_database import open_books
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.errors import Denied, Unreachable
 from tallystick.wallet.transport.endpoints import Endpoints
 from tallystick.wallet.transport.network_file import Balancer
+from tests.networks import run_network
 
 pytestmark = pytest.mark.timeout(180)
 
@@ -66,7 +67,7 @@ with BlockingWallet.connect(folder, signer, token=token) as wallet:
 @pytest.fixture(scope="module")
 def net(tmp_path_factory) -> Iterator[RunningNetwork]:
     folder, parameters = tmp_path_factory.mktemp("signed") / "net", Parameters(window_ms=1_000)
-    with running_network(folder, parameters=parameters, latest_level=True, operators=4) as network:
+    with run_network(folder, parameters=parameters, operators=4) as network:
         network.fund(network.account("bank-a"), "1000.00")
         yield network
 

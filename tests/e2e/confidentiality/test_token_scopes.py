@@ -13,16 +13,16 @@ from localnet.waiting import TIMEOUT_S
 from tallystick import LocalSigner, Settled, Wallet
 from tallystick.errors import Denied
 from tallystick.network.wire.transactions import Subject
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tests.e2e.credentials import issue_bound_token
+from tests.networks import run_network
 from tests.security.raw_client import RawHttpsClient
 from tests.unit.wallet.cli_harness import make_wallet_app
 
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("scopes") / "net", members=1) as running:
-        running.raise_level()
+    with run_network(tmp_path_factory.mktemp("scopes") / "net", members=1) as running:
         running.start_books()
         running.fund(running.account("bank-b"), "1000.00")
         yield running

@@ -22,7 +22,8 @@ from tallystick.network.proofs.signed_notes import parse_note
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.genesis import EngineName
 from tallystick.node.maintenance.node_client import NodeClient
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
+from tests.networks import run_network
 
 ENGINES: tuple[EngineName, ...] = ("pbft", "raft")
 
@@ -33,7 +34,7 @@ def networks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Run
     with ExitStack() as stack:
         yield {
             engine: stack.enter_context(
-                running_network(tmp_path_factory.mktemp(engine) / "network", engine=engine)
+                run_network(tmp_path_factory.mktemp(engine) / "network", engine=engine)
             )
             for engine in ENGINES
         }

@@ -11,9 +11,10 @@ import pytest
 from localnet.waiting import wait_until
 from tallystick.network.wire.ids import AccountId, NodeId, View
 from tallystick.node.runtime.leadership import Leadership
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Settled
+from tests.networks import run_network
 
 PAYMENTS = 10
 """The number of payments settled before the stop, and again after it."""
@@ -21,7 +22,7 @@ PAYMENTS = 10
 
 @pytest.fixture(params=["pbft", "raft"])
 def network(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path / "network", engine=request.param) as network:
+    with run_network(tmp_path / "network", engine=request.param) as network:
         yield network
 
 

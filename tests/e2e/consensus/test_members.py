@@ -116,6 +116,7 @@ async def test_spare_node_replaces_lost_validator_under_load(engine: str, tmp_pa
             network.start(name)
         for name in [*OTHER_BANKS, LOST_NODE]:
             await asyncio.to_thread(network.wait_ready, name)
+        await asyncio.to_thread(network.raise_level)
         workload = PaymentClients(network)
         workload.banks = OTHER_BANKS
         await workload.open()

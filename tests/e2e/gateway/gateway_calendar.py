@@ -15,10 +15,11 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.transactions.queues import BusinessDay, date_to_number
 from tallystick.services.iso.messages.payment_status import PENDING, Verdict
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tests.e2e.gateway.stepped_gateway import (
     build_message,
 )
+from tests.networks import run_network
 from tests.unit.network.iso20022.samples import DAY, UETR, to_sepa
 
 CUSTOMER, BANK, RETURN = "pacs.008.001.08", "pacs.009.001.08", "pacs.004.001.09"
@@ -49,9 +50,8 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     """A network on which today is open in euros, and past its cut-offs in dollars."""
     folder = tmp_path_factory.mktemp("attempts") / "network"
     parameters = Parameters(window_ms=1_000, idle_block_ms=500)
-    with running_network(folder, members=1, parameters=parameters) as network:
+    with run_network(folder, members=1, parameters=parameters) as network:
         network.start_books()
-        network.raise_to_latest_level()
         for bank, currency in (("bank-a", "EUR"), ("bank-a", "USD"), ("bank-b", "EUR")):
             network.fund(network.account(bank), "100.00", currency)
         with network.blocking_wallet("central-bank") as issuer:

@@ -15,8 +15,8 @@ from localnet.network import LocalNetwork
 from localnet.waiting import TIMEOUT_S
 from tallystick.network.transport.https_client import pinned_tls_context
 from tallystick.services.compliance.screening.lists import ListVersion, activate_list
-from tallystick.testing import running_network
 from tests.e2e.gateway.stepped_gateway import run_gateway
+from tests.networks import run_network
 
 
 @pytest.fixture(scope="module")
@@ -30,7 +30,7 @@ def payer(tmp_path_factory):
             await hub.gateway.server.stop()
 
     folder = tmp_path_factory.mktemp("gateway-budget") / "network"
-    with running_network(folder, members=1, latest_level=True) as net, ThreadPoolExecutor() as pool:
+    with run_network(folder, members=1) as net, ThreadPoolExecutor() as pool:
         net.fund(net.account("bank-a"), "100000.00", "EUR")
         payer, payee = (LocalGateway(LocalNetwork(folder), name) for name in ("bank-a", "bank-b"))
         payer.create_config()

@@ -45,7 +45,7 @@ from tallystick.services.iso.screening.screener import MessageScreening
 from tallystick.services.iso.status.lookups import Unavailable
 from tallystick.services.iso.store.stored_messages import split_subject_ids
 from tallystick.services.personal_data.record_kinds import DataSubject
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import approvals
 from tallystick.wallet.history.approval_messages import summarize_message
@@ -63,6 +63,7 @@ from tests.e2e.gateway.stepped_gateway import (
     fetch_payee_balance,
     run_gateway,
 )
+from tests.networks import run_network
 
 __all__ = ["server"]
 
@@ -89,7 +90,7 @@ def limit_gateway_key(network: RunningNetwork) -> None:
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     folder = tmp_path_factory.mktemp("gateway-approvals") / "network"
-    with running_network(folder, members=1, latest_level=True) as network:
+    with run_network(folder, members=1) as network:
         limit_gateway_key(network)
         yield network
 
@@ -485,8 +486,7 @@ async def test_recall_leaves_a_payment_that_a_hit_has_stopped(net, gateway_dir):
 
 @pytest.fixture
 def level_7_net(tmp_path: Path) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path / "network", members=1) as network:
-        network.raise_level(7)
+    with run_network(tmp_path / "network", members=1, level=7) as network:
         limit_gateway_key(network)
         yield network
 

@@ -39,7 +39,7 @@ from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.returns import ReturnReserver
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.store import message_store
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Denied, RefundTooLarge, Unreachable
 from tallystick.wallet.history.client import BooksClient
@@ -58,6 +58,7 @@ from tests.e2e.gateway.stepped_gateway import (
     run_gateway,
     write_token_file,
 )
+from tests.networks import run_network
 
 __all__ = ["server"]
 
@@ -68,11 +69,10 @@ RETURN, RECALL = "pacs.004.001.09", "camt.056.001.08"
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    """A network at protocol level 3, where a bank's payment above 100.00 EUR requires review."""
+    """A network where a bank's payment above 100.00 EUR requires review."""
     folder = tmp_path_factory.mktemp("gateway") / "network"
-    with running_network(folder, members=1, parameters=Parameters(window_ms=1_000)) as network:
+    with run_network(folder, members=1, parameters=Parameters(window_ms=1_000)) as network:
         network.start_books()
-        network.raise_level()
         with network.blocking_wallet("central-bank") as governor:
             limit = {"asset": "EUR", **LIMITS, "people_decide": "500.00"}
             assert governor.change({"limit": [limit]})

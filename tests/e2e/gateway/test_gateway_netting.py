@@ -25,7 +25,7 @@ from tallystick.network.wire.transactions.queues import BusinessDay, date_to_num
 from tallystick.services.iso.messages.queue_terms import QueueTerms
 from tallystick.services.iso.payment.payment_signer import SigningTerms
 from tallystick.services.iso.reports.account_reports import ReportFile
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.gateway.stepped_gateway import (
     build_message,
@@ -34,6 +34,7 @@ from tests.e2e.gateway.stepped_gateway import (
     run_gateway,
     write_token_file,
 )
+from tests.networks import run_network
 from tests.unit.network.iso20022.samples import account_xml as account_element
 from tests.unit.network.iso20022.samples import sample_document
 from tests.unit.services.iso.statements import StatementPage, parse_page
@@ -47,9 +48,8 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     """A network on which bank-a has no euros between tests."""
     folder = tmp_path_factory.mktemp("netting") / "network"
     parameters = Parameters(window_ms=1_000, idle_block_ms=500)
-    with running_network(folder, members=1, parameters=parameters) as network:
+    with run_network(folder, members=1, parameters=parameters) as network:
         network.start_books()
-        network.raise_to_latest_level()
         LocalGateway(LocalNetwork(network.folder), "bank-a", passes=False).create_config()
         yield network
 

@@ -23,7 +23,7 @@ from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.network.wire.transactions.queues import BusinessDay, date_to_number
 from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.store import message_store
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.errors import RefundTooLarge
 from tests.e2e.gateway.stepped_gateway import (
     build_evidence,
@@ -31,6 +31,7 @@ from tests.e2e.gateway.stepped_gateway import (
     fetch_payee_balance,
     run_gateway,
 )
+from tests.networks import run_network
 from tests.unit.network.iso20022.samples import DAY, sample_document
 from tests.virtual_clock import VirtualClock, virtual_clock
 
@@ -49,9 +50,8 @@ def level_5(
     """A network on which bank-a has no euros between tests."""
     folder = tmp_path_factory.mktemp("queues") / "network"
     parameters = Parameters(window_ms=1_000, idle_block_ms=500)
-    with running_network(folder, members=1, parameters=parameters) as network:
+    with run_network(folder, members=1, parameters=parameters, level=5) as network:
         network.start_books()
-        network.raise_level(5)
         LocalGateway(LocalNetwork(network.folder), "bank-a", passes=False).create_config()
         yield network
 

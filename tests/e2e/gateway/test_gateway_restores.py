@@ -37,7 +37,7 @@ from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.status.lookups import Unavailable, Unused
 from tallystick.services.iso.store import message_store
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.submission.used_ids import UsedBefore, UsedIds
@@ -56,6 +56,7 @@ from tests.e2e.gateway.stepped_gateway import (
     pay_directly,
     run_gateway,
 )
+from tests.networks import run_network
 from tests.unit.network.iso20022.samples import account_xml, agent_xml
 
 RECALL, STATUS_REQUEST = "camt.056.001.08", "pacs.028.001.03"
@@ -63,7 +64,7 @@ RECALL, STATUS_REQUEST = "camt.056.001.08", "pacs.028.001.03"
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("restores") / "network", members=1) as network:
+    with run_network(tmp_path_factory.mktemp("restores") / "network", members=1) as network:
         network.fund(network.account("bank-a"), "1000.00", "EUR")
         LocalGateway(LocalNetwork(network.folder), passes=False).create_config()
         yield network

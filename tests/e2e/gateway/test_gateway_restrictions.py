@@ -20,13 +20,13 @@ from tallystick.services.compliance.cases.customer_freezes import (
     read_freeze_state,
 )
 from tallystick.services.iso.payment.books_progress import wait_for_ledger_height
-from tallystick.testing import running_network
 from tests.e2e.gateway.stepped_gateway import (
     build_message,
     execute_sql,
     run_gateway,
     write_token_file,
 )
+from tests.networks import run_network
 from tests.unit.network.iso20022.samples import IBAN, agent_xml, sample_document
 
 ORDER = sample_document("pain.001.001.09").replace(
@@ -37,8 +37,7 @@ ORDER = sample_document("pain.001.001.09").replace(
 @pytest.fixture(scope="module")
 def net(tmp_path_factory):
     folder = tmp_path_factory.mktemp("restrictions") / "network"
-    with running_network(folder, members=1, parameters=Parameters(window_ms=1_000)) as network:
-        network.raise_to_latest_level()
+    with run_network(folder, members=1, parameters=Parameters(window_ms=1_000)) as network:
         network.start_books()
         network.fund(network.account("bank-a"), "1000.00", "EUR")
         LocalGateway(LocalNetwork(network.folder), "bank-a", passes=False).create_config()

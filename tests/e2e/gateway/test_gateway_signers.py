@@ -14,14 +14,15 @@ from servers.softhsm import SoftHsm
 from tallystick import LocalSigner
 from tallystick.services.iso import worker
 from tallystick.services.iso.config import load_config
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tests.e2e.gateway.stepped_gateway import build_message, fetch_payee_balance, run_gateway
+from tests.networks import run_network
 from tests.unit.wallet.key_files import create_key
 
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("signers") / "network", members=1) as network:
+    with run_network(tmp_path_factory.mktemp("signers") / "network", members=1) as network:
         network.start_books()
         for bank in ("bank-a", "bank-b", "bank-c"):
             network.fund(network.account(bank), "10000.00", "EUR")

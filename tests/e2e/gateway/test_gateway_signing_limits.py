@@ -9,9 +9,10 @@ from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
 from tallystick import LocalSigner
 from tallystick.common.clock import unix_ms
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.core import approvals
 from tests.e2e.gateway.stepped_gateway import build_message, fetch_payee_balance, run_gateway
+from tests.networks import run_network
 from tests.unit.services.iso.instant_samples import build_instant
 
 
@@ -19,7 +20,7 @@ from tests.unit.services.iso.instant_samples import build_instant
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     """A network on which the gateway's key of bank-a can pay 2.00 EUR in 24 hours."""
     folder = tmp_path_factory.mktemp("gateway-limits") / "network"
-    with running_network(folder, members=1, latest_level=True) as network:
+    with run_network(folder, members=1) as network:
         network.start_books()
         network.fund(network.account("bank-a"), "100.00", "EUR")
         LocalGateway(LocalNetwork(network.folder), "bank-a", passes=False).create_config()

@@ -12,8 +12,8 @@ from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
 from tallystick.__main__ import app
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
-from tallystick.testing import running_network
 from tests.e2e.gateway.stepped_gateway import build_message, run_gateway
+from tests.networks import run_network
 from tests.unit.network.iso20022.samples import UETR, to_sepa
 
 LIMIT = {"tier": 3, "one_payment": "100.00", "in_24_hours": "9000.00", "people_decide": "500.00"}
@@ -22,9 +22,8 @@ RECEIVED, REPORTED = "Message received from your payment hub", "Reported to your
 
 @pytest.fixture
 def hub(tmp_path):
-    with running_network(tmp_path / "network", members=1) as network:
+    with run_network(tmp_path / "network", members=1) as network:
         network.start_books()
-        network.raise_level()
         with network.blocking_wallet("central-bank") as governor:
             assert governor.change({"limit": [{"asset": "EUR", **LIMIT}]})
         network.fund(network.account("bank-a"), "1000.00", "EUR")

@@ -23,10 +23,11 @@ from tallystick.services.iso.messages import instant_terms
 from tallystick.services.iso.messages.message_ids import get_uetr
 from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.store.message_store import find_messages
-from tallystick.testing import free_base_port, running_network
+from tallystick.testing import free_base_port
 from tests.e2e.gateway.gateway_crashes import back_up_store, restore_store
 from tests.e2e.gateway.instant_banks import LEAD_MS, Bank, find_uetr
 from tests.e2e.gateway.stepped_gateway import fetch_payee_balance
+from tests.networks import run_network
 from tests.unit.network.iso20022.samples import DAY
 from tests.unit.services.iso.instant_samples import INSTANT, build_answer, summarize
 
@@ -40,7 +41,7 @@ def run_command(*arguments):
 @pytest.fixture(scope="module")
 def net(tmp_path_factory):
     folder = tmp_path_factory.mktemp("instant") / "network"
-    with running_network(folder, members=1, latest_level=True) as net, ExitStack() as stack:
+    with run_network(folder, members=1) as net, ExitStack() as stack:
         net.gateways = [
             LocalGateway(LocalNetwork(folder), f"bank-{name}", port=free_base_port(1))
             for name in "abc"

@@ -26,7 +26,7 @@ from tallystick.network.wire.transactions import Transfer
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.payment import duplicate_check
 from tallystick.services.iso.store import message_store
-from tallystick.testing import RunningNetwork, free_base_port, running_network
+from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.errors import Unreachable
@@ -38,6 +38,7 @@ from tests.e2e.gateway.stepped_gateway import (
     pay_directly,
     run_gateway,
 )
+from tests.networks import run_network
 
 DOCS = Path(__file__).parents[3] / "docs"
 COMPATIBILITY = (DOCS / "reference/compatibility.md").read_text()
@@ -47,7 +48,7 @@ REFERENCE = (DOCS / "reference/iso20022.md").read_text()
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("hub") / "my-network") as running:
+    with run_network(tmp_path_factory.mktemp("hub") / "my-network") as running:
         running.fund(running.account("bank-a"), "100000.00", "EUR")
         running.start_books()
         yield running

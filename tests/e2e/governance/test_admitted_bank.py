@@ -51,12 +51,13 @@ from tallystick.services.personal_data.payee_entry import build_payee
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.services.runtime.books_config import load_config as load_books_config
 from tallystick.services.runtime.books_database import open_books
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.tx_builder import Terms
 from tests.e2e.compliance.compliance_guide import OFFICER, enter_bank_folder, run, run_until
 from tests.e2e.credentials import http_get
 from tests.e2e.gateway.stepped_gateway import build_message
 from tests.e2e.web3.erc20 import usd_contract
+from tests.networks import run_network
 from tests.verifier.npm_package import app, run_command
 
 __all__ = ["app"]  # pytest fixture
@@ -93,7 +94,7 @@ class Applicant:
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     folder = tmp_path_factory.mktemp("admitted") / "network"
-    with running_network(folder, members=1, latest_level=True) as running, chdir(folder):
+    with run_network(folder, members=1) as running, chdir(folder):
         running.start_books()
         for asset in ("USD", "EUR"):
             running.fund(running.account("bank-a"), "1000.00", asset)

@@ -20,8 +20,9 @@ from tallystick.network.proofs import bank_records
 from tallystick.network.wire import json_codec
 from tallystick.network.wire.genesis import ParticipantEntry, genesis_hash
 from tallystick.network.wire.party_descriptor import KeySignature, PartyDescriptor
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tests.e2e.gateway.stepped_gateway import build_message, run_gateway
+from tests.networks import run_network
 
 GOVERNOR = "--as central-bank"
 
@@ -29,7 +30,7 @@ GOVERNOR = "--as central-bank"
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     folder = tmp_path_factory.mktemp("banks") / "network"
-    with running_network(folder, members=1, latest_level=True) as network:
+    with run_network(folder, members=1) as network:
         network.start_books()
         for asset in ("USD", "EUR"):
             network.fund(network.account("bank-a"), "1000.00", asset)

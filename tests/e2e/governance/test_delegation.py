@@ -12,8 +12,9 @@ from tallystick import LocalSigner, Rejected
 from tallystick.common.atomic_files import create_private_file
 from tallystick.errors import NotSent
 from tallystick.network.wire.ids import AccountId
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tests.e2e.commands import run_command_line
+from tests.networks import run_network
 from tests.verifier.npm_package import CALLS_SCRIPT, app, run_command
 
 __all__ = ["app"]  # pytest fixture
@@ -28,8 +29,7 @@ class Delegate(NamedTuple):
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     """A network at the latest level with books, in whose directory the commands run."""
     folder = tmp_path_factory.mktemp("delegation") / "network"
-    with running_network(folder) as running, chdir(running.folder):
-        running.raise_to_latest_level()
+    with run_network(folder) as running, chdir(running.folder):
         running.start_books()
         running.fund(running.account("bank-a"), "100.00")
         yield running

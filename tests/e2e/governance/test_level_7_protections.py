@@ -19,7 +19,7 @@ from tallystick.network.proofs import bank_records
 from tallystick.network.proofs.governance_records import APPOINTMENT, ROLE
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import TwoAbove
-from tallystick.testing import running_network
+from tests.networks import run_network
 
 GOVERNOR = "--as central-bank"
 READING_GOVERNOR = f"{GOVERNOR} --token-file governor.jwt"
@@ -34,8 +34,7 @@ def run_cli(command, exit_code=0):
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory) -> Iterator:
-    with running_network(tmp_path_factory.mktemp("level-7") / "network", members=1) as network:
-        network.raise_level(7)
+    with run_network(tmp_path_factory.mktemp("level-7") / "network", members=1, level=7) as network:
         with chdir(network.folder):
             scopes = "--scope submit --scope read:own --scope read:all"
             command = f"network token . --subject governor --participant central-bank {scopes}"

@@ -8,12 +8,14 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from localnet.network import tallystick_command
+from localnet.network import run_tallystick, tallystick_command
+from tallystick import NotSent
 from tallystick.cli.level import commands as protocol_upgrade
 from tallystick.contracts.protocol_levels import NEWEST
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES
+from tests.networks import run_network
 
 
 def run_cli(network: RunningNetwork, *args: str, exit_code: int = 0) -> str:
@@ -38,7 +40,7 @@ def test_governor_upgrades_protocol_when_all_validators_are_ready(
     engine: Any, tmp_path: Path
 ) -> None:
     governor = ("--as", "central-bank")
-    with running_network(tmp_path / "network", engine=engine) as network:
+    with run_network(tmp_path / "network", engine=engine, level=1) as network:
         network.fund(network.account("bank-a"), "10.00")
         status = run_level_command(network, "show", *governor)
         assert (status["level"], status["newest"], status["survives"]) == (1, NEWEST, 1)
@@ -55,9 +57,28 @@ def test_governor_upgrades_protocol_when_all_validators_are_ready(
         assert "the network is at protocol level 2" in repeated["error"]["sentence"]
 
 
+def test_features_are_refused_below_their_level(tmp_path: Path) -> None:
+    limits = tmp_path / "limits.toml"
+    limits.write_text('[[limit]]\nasset = "USD"\ntier = 3\none_payment = "7500.00"\n')
+    with (
+        run_network(tmp_path / "network", members=1, level=1) as network,
+        network.blocking_wallet("central-bank") as governor,
+    ):
+        change = "change", str(limits), "--as", "central-bank", "--yes"
+        refusal = run_tallystick(network.folder, *change, exit_codes=(1, 2))
+        assert "does not support this transaction type" in refusal.stderr
+        with pytest.raises(NotSent, match="level 5, but the network is at level 1"):
+            governor.redeem("1.00", "USD")
+        with pytest.raises(NotSent, match="Manual capture requires protocol level 5"):
+            governor.request("1.00", "USD", "too early", capture="manual")
+        network.raise_level(5)
+        with pytest.raises(NotSent, match="level 6, but the network is at level 5"):
+            governor.queue_payment(network.account("bank-b"), "1.00", "USD")
+
+
 def test_upgrade_to_latest_applies_all_levels_and_is_idempotent(tmp_path: Path) -> None:
     latest = ("raise", "--latest", "--as", "central-bank", "--id", "upgrade")
-    with running_network(tmp_path / "network") as network:
+    with run_network(tmp_path / "network", level=1) as network:
         report = run_level_command(network, *latest)
         assert (report["level"], report["latest"]) == (NEWEST, NEWEST)
         upgrades = [(upgrade["level"], upgrade["outcome"]) for upgrade in report["upgrades"]]
@@ -69,7 +90,7 @@ def test_upgrade_to_latest_applies_all_levels_and_is_idempotent(tmp_path: Path) 
 
 def test_upgrade_to_latest_with_approvals_prepares_only_next_level(tmp_path: Path) -> None:
     governor = ("--as", "central-bank")
-    with running_network(tmp_path / "network") as network:
+    with run_network(tmp_path / "network", level=1) as network:
         request = run_level_command(
             network, "raise", "--latest", *governor, "--approvals", "next.json"
         )
@@ -90,7 +111,7 @@ def test_upgrade_to_latest_stops_at_first_unsupported_level(
     monkeypatch.setitem(
         LEVEL_FEATURES, NEWEST + 1, ("a level that only the command's release knows",)
     )
-    with running_network(tmp_path / "network") as network:
+    with run_network(tmp_path / "network", level=1) as network:
         monkeypatch.chdir(network.folder)
         args = ["raise", "--latest", "--as", "central-bank", "--json"]
         result = CliRunner().invoke(protocol_upgrade.app, args)

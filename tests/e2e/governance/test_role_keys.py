@@ -8,7 +8,7 @@ from typer.testing import CliRunner
 
 from tallystick import LocalSigner, Wallet
 from tallystick.__main__ import app
-from tallystick.testing import running_network
+from tests.networks import run_network
 
 
 def run_change(account, key, *options):
@@ -20,8 +20,7 @@ def run_change(account, key, *options):
 
 def test_handover_names_its_keys_and_the_cause_of_each_failure(tmp_path, monkeypatch):
     key, other_key = LocalSigner.generate().key, LocalSigner.generate().key
-    with running_network(tmp_path / "network", members=1) as network, chdir(network.folder):
-        network.raise_level(8)
+    with run_network(tmp_path / "network", members=1) as network, chdir(network.folder):
         with network.blocking_wallet("bank-b") as host:
             account = host.open_account([key], tier=2).opened
 

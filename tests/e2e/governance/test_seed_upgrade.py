@@ -19,16 +19,16 @@ from tallystick.network.proofs.aml_findings import blinds_for
 from tallystick.network.proofs.state_proof import derive_blinding_salt
 from tallystick.network.wire.transactions import ReplaceSeed
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tests.e2e.commands import run_command_line
 from tests.e2e.credentials import http_get
+from tests.networks import run_network
 
 
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[RunningNetwork]:
     """A network at level 6 with books, in whose directory the commands run."""
-    with running_network(tmp_path / "network", members=1) as running, chdir(running.folder):
-        running.raise_level(6)
+    with run_network(tmp_path / "network", members=1, level=6) as running, chdir(running.folder):
         running.start_books()
         running.fund(running.account("bank-b"), "100.00")
         yield running

@@ -129,7 +129,7 @@ def network(tmp_path_factory, returned_payments):
     own = mixed.document | {"endpoints": [mixed.entry(OWN)], "books": []}
     (folder / "own.json").write_text(json.dumps(own))
     try:
-        mixed.start_all(observer=False)
+        mixed.start_all(observer=False, level=8)
         pay_file(mixed, "--batch", "unfunded", exit_code=1)
         run_cli(
             "issue",

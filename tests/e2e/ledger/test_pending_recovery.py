@@ -29,7 +29,6 @@ from tallystick import (
     Settled,
     Wallet,
 )
-from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.errors import OutcomeUnknown
 from tallystick.network.wire.transactions.queues import date_to_number
 
@@ -184,9 +183,6 @@ async def fund_and_configure(parties: Parties) -> None:
 @pytest.mark.timeout(600)
 async def test_pending_payments_survive_recovery_and_are_paid_once(network: LocalNetwork) -> None:
     async with open_wallets(network, None) as parties:
-        for level in range(2, max(LEVELS) + 1):
-            assert await parties.issuer.raise_level(await parties.issuer.ready(level))
-        await asyncio.to_thread(network.wait_for_level, max(LEVELS))
         await fund_and_configure(parties)
         customer, initial = parties.customer.account, await parties.send_pending()
     assert all(isinstance(outcome, Interim) for outcome in initial), initial

@@ -11,15 +11,15 @@ import pytest
 from tallystick import RestrictionFlag, Settled, verify_receipt
 from tallystick.errors import NotFound, NotSent
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tests.e2e.commands import run_wallet_command
 from tests.e2e.wallets import connect_new_customer, rejection_reason
+from tests.networks import run_network
 
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("declined") / "net", members=1) as network:
-        network.raise_to_latest_level()
+    with run_network(tmp_path_factory.mktemp("declined") / "net", members=1) as network:
         network.start_books()
         yield network
 

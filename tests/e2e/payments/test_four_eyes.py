@@ -26,7 +26,7 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.server.auth.tokens import Scope
 from tallystick.services.books.app.http_server import PaymentSubmitter
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.tx_builder import Terms
@@ -36,6 +36,7 @@ from tallystick.wallet.keys import keystore
 from tallystick.wallet.submission.used_ids import UsedBefore, UsedIds
 from tallystick.wallet.transport.endpoints import Endpoints
 from tests.e2e.browser import AXE, DESKTOP, PHONE, WALLET_SCRIPT, BrowserWallet, find_axe_violations
+from tests.networks import run_network
 from tests.unit.wallet.cli_harness import make_wallet_app
 from tests.verifier.conftest import chromium
 from tests.verifier.npm_package import app, run_command
@@ -93,7 +94,7 @@ def treasury(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Treasury]:
     (folder / "password").write_text("four eyes")
     for person, secret in SECRETS.items():
         keystore.save(folder / f"{person}.json", keystore.encrypt(secret, "four eyes", fast=True))
-    with running_network(folder / "network", members=1, latest_level=True) as network:
+    with run_network(folder / "network", members=1) as network:
         network.start_books()
         keys = [LocalSigner(secret).key for secret in SECRETS.values()]
         with network.blocking_wallet("bank-b") as bank:

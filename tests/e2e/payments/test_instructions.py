@@ -35,13 +35,14 @@ from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.core import instruction_builder
 from tallystick.wallet.core.deal import to_wire_legs
 from tallystick.wallet.core.payment_request import Share
 from tallystick.wallet.history.entries import LineAnswer
 from tallystick.wallet.history.receipt_checks import verify_history_line
 from tallystick.wallet.submission.used_ids import NoOutcome, Word
+from tests.networks import run_network
 
 GUIDES = Path(__file__).resolve().parents[3] / "docs/guides"
 HIGH_LIMITS = {"one_payment": "9000000.00", "in_24_hours": "90000000.00"}
@@ -99,13 +100,8 @@ class Customer:
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     folder = tmp_path_factory.mktemp("instructions") / "net"
-    with running_network(folder, members=1, parameters=Parameters(window_ms=1_000)) as network:
+    with run_network(folder, members=1, parameters=Parameters(window_ms=1_000)) as network:
         with network.blocking_wallet("central-bank") as governor:
-            with pytest.raises(NotSent, match="level 5, but the network is at level 1"):
-                governor.redeem("1.00", "USD")
-            with pytest.raises(NotSent, match="Manual capture requires protocol level 5"):
-                governor.request("1.00", "USD", "too early", capture="manual")
-            network.raise_level(5)
             assert governor.change(POLICY)
         network.start_books()
         yield network

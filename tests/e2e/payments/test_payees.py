@@ -12,7 +12,8 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from tallystick.cli.pay.payment_file import payee_lookup
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
+from tests.networks import run_network
 from tests.unit.wallet.cli_harness import make_wallet_app
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/guides/payment-files.md"
@@ -21,7 +22,7 @@ CODE_BLOCK = re.compile(r"^```(csv|console) ?(\S*)\n(.*?)^```$", re.DOTALL | re.
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("payees") / "net") as running:
+    with run_network(tmp_path_factory.mktemp("payees") / "net") as running:
         running.start_books()
         running.fund(running.account("bank-a"), "10000.00", "USD")
         yield running

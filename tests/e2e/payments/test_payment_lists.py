@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.tx_builder import parse_id
 from tallystick.wallet.submission.used_ids_bulk import fetch_settled_payments
+from tests.networks import run_network
 from tests.unit.wallet.cli_harness import make_wallet_app
 
 LINE_COUNT = 40
@@ -20,7 +21,7 @@ LINE_COUNT = 40
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("lists") / "net") as running:
+    with run_network(tmp_path_factory.mktemp("lists") / "net") as running:
         running.fund(running.account("bank-a"), "1000.00", "USD")
         yield running
 

@@ -21,21 +21,17 @@ from tallystick.__main__ import app
 from tallystick.errors import Denied, NotSent
 from tallystick.network.proofs.payment_details import to_payment_id
 from tallystick.network.wire.transactions.queues import date_to_number
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.history.business_closes import fetch_early_closes
+from tests.networks import run_network
 
 GUIDE = (Path(__file__).resolve().parents[3] / "docs/guides/manage-liquidity.md").read_text("utf-8")
 
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("queues") / "net", members=1) as running:
-        running.raise_level(5)
-        too_early = pytest.raises(NotSent, match="level 6, but the network is at level 5")
-        with running.blocking_wallet("bank-a") as bank, too_early:
-            bank.queue_payment(running.account("bank-b"), "1.00", "USD")
-        running.raise_level(6)
+    with run_network(tmp_path_factory.mktemp("queues") / "net", members=1) as running:
         running.start_books()
         yield running
 
@@ -230,7 +226,7 @@ async def test_day_close_rejects_queued_payment_and_ends_period(
 @pytest.mark.parametrize("base", ["INV-7", to_payment_id("INV-7").hex()], ids=["reference", "hex"])
 def test_payment_file_recognizes_a_retry_that_was_queued(tmp_path, monkeypatch, base) -> None:
     retry_id = f"{base}/again-1"
-    with running_network(tmp_path / "net", members=1, latest_level=True) as network:
+    with run_network(tmp_path / "net", members=1) as network:
         network.start_books()
         monkeypatch.chdir(network.folder)
         payee, file = network.account("bank-b").hex(), Path("payments.csv")
@@ -255,7 +251,7 @@ def test_payment_file_recognizes_a_retry_that_was_queued(tmp_path, monkeypatch, 
 
 
 def test_payment_file_links_a_retry_only_to_its_own_rejection(tmp_path, monkeypatch) -> None:
-    with running_network(tmp_path / "net", members=1, latest_level=True) as network:
+    with run_network(tmp_path / "net", members=1) as network:
         network.start_books()
         monkeypatch.chdir(network.folder)
         payee = network.account("bank-b").hex()

@@ -21,7 +21,8 @@ import pytest
 
 from tallystick import Deal, LocalSigner, Outcome, RestrictionFlag, Wallet
 from tallystick.common.clock import unix_ms
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
+from tests.networks import run_network
 
 SEED = 47
 LIMITS = {"one_payment": "100.00", "in_24_hours": "90000.00", "people_decide": "5000.00"}
@@ -227,8 +228,7 @@ OPTIONAL_LOOKUP_TIMEOUTS = (
 
 @pytest.fixture
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("repeated") / "net", members=1) as running:
-        running.raise_to_latest_level()
+    with run_network(tmp_path_factory.mktemp("repeated") / "net", members=1) as running:
         with running.blocking_wallet("central-bank") as governor:
             assert governor.change({"limit": [{"asset": "USD", "tier": 1, **LIMITS}]})
         running.start_books()

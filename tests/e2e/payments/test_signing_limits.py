@@ -16,19 +16,19 @@ from tallystick.network.wire.transactions import Instruction, Leg, Resolve
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.tx_builder import build_envelope
 from tallystick.wallet.history.approvals import ApprovalPending
 from tests.e2e.commands import run_command_line
+from tests.networks import run_network
 
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     """A network at the latest level with books, in whose directory the commands run."""
     folder = tmp_path_factory.mktemp("custody") / "network"
-    with running_network(folder, members=1) as running, chdir(running.folder):
-        running.raise_to_latest_level()
+    with run_network(folder, members=1) as running, chdir(running.folder):
         running.start_books()
         yield running
 

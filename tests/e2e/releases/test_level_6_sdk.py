@@ -11,9 +11,9 @@ from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.receipts import Cause, Outcome, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
-from tallystick.testing import running_network
 from tests.e2e.releases.later_additions import SCENARIOS
 from tests.e2e.releases.later_bank_changes import UNSTAGED_REASONS
+from tests.networks import run_network
 
 COMMIT = "9d94f64"
 APP = Path(__file__).with_name("level_6_app.py")
@@ -56,8 +56,7 @@ def test_level_6_sdk_tolerates_all_later_additions(tmp_path: Path) -> None:
     if obstacle := find_release_unavailable_reason(COMMIT):
         pytest.skip(obstacle)
     python = unpack_previous_release(tmp_path, COMMIT, "0.2.0")
-    with running_network(tmp_path / "network", members=1) as network:
-        network.raise_to_latest_level()
+    with run_network(tmp_path / "network", members=1) as network:
         network.start_books()
         root, payee = network.account("bank-a"), network.account("bank-b")
         customer = network.open_account("bank-a", network.signer("bank-a"))

@@ -14,9 +14,10 @@ from pathlib import Path
 import pytest
 
 from localnet.network import BUSY_S, wait_until
-from tallystick.testing import RunningNetwork, free_base_port, running_network
+from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.errors import NotTaken
 from tests.books.process import BooksProcess, start_process, stop_process
+from tests.networks import run_network
 
 PROGRAM = Path(__file__).resolve().parent / "ethclient"
 BUILD_TIMEOUT_S = 900
@@ -52,7 +53,7 @@ def reader(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def network(reader: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("ethclient") / "network") as running:
+    with run_network(tmp_path_factory.mktemp("ethclient") / "network") as running:
         yield running
 
 

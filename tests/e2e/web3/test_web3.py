@@ -10,15 +10,16 @@ from web3 import AsyncWeb3, Web3
 from web3.exceptions import ContractLogicError, TransactionNotFound, Web3RPCError
 
 import tallystick.web3
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.process import BooksProcess
 from tests.e2e.web3.erc20 import usd_contract
+from tests.networks import run_network
 
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("web3") / "network") as running:
+    with run_network(tmp_path_factory.mktemp("web3") / "network") as running:
         yield running
 
 

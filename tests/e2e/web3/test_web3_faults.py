@@ -17,11 +17,12 @@ from web3 import Web3
 import tallystick.web3
 from tallystick.network.transport.tls import create_tls_identity
 from tallystick.server.auth.tls import create_server_context
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 from tallystick.wallet.transport.tls import Credentials, create_pinned_tls_context
 from tests.books.process import BooksProcess
+from tests.networks import run_network
 
 Fault = Literal["silence", "503"]
 
@@ -98,7 +99,7 @@ class FaultyProxy:
 
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path / "network") as running:
+    with run_network(tmp_path / "network") as running:
         yield running
 
 

@@ -17,9 +17,10 @@ from web3.utils.subscriptions import EthSubscription
 from websockets import ConnectionClosed
 
 import tallystick.web3
-from tallystick.testing import RunningNetwork, free_base_port, running_network
+from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.process import BooksProcess, start_process, stop_process
+from tests.networks import run_network
 
 
 class Web3Server:
@@ -60,7 +61,7 @@ class Web3Server:
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("served") / "network") as running:
+    with run_network(tmp_path_factory.mktemp("served") / "network") as running:
         yield running
 
 

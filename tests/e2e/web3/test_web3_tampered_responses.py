@@ -18,7 +18,7 @@ import tallystick.web3
 from tallystick.network.ethereum.erc20 import AssetRegistry
 from tallystick.network.ethereum.errors import REFUSED, REVERTED
 from tallystick.network.ethereum.methods import MethodDispatcher
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.process import BooksProcess
 from tests.books.tampering_proxy import (
@@ -27,6 +27,7 @@ from tests.books.tampering_proxy import (
     leave_unchanged,
     list_scalar_paths,
 )
+from tests.networks import run_network
 
 VERIFIED_METHODS = {
     "eth_blockNumber",
@@ -68,7 +69,7 @@ def test_every_books_service_method_has_a_trust_classification(network: RunningN
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("lies") / "network") as running:
+    with run_network(tmp_path_factory.mktemp("lies") / "network") as running:
         running.fund(running.account("bank-a"), "1000.00")
         yield running
 

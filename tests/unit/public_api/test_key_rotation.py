@@ -21,8 +21,9 @@ from tallystick.network.proofs.checkpoints import verify_checkpoint
 from tallystick.node.config import load_config
 from tallystick.node.node_keys import locate_token_key
 from tallystick.node.storage.key_files import read_storage_key_id
-from tallystick.testing import RunningNetwork, free_base_port, running_network
+from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.reads.node_reader import Reader
+from tests.networks import run_network
 from tests.unit.public_api.validator_commands import (
     PARAMETERS,
     get_config,
@@ -54,7 +55,7 @@ def assert_votes_are_needed_and_valid(network: RunningNetwork, *stopped: str) ->
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     folder = tmp_path_factory.mktemp("rotation") / "network"
-    with running_network(folder, parameters=PARAMETERS, latest_level=True) as running:
+    with run_network(folder, parameters=PARAMETERS) as running:
         running.fund(running.account("bank-a"), "100.00")
         yield running
 
@@ -170,7 +171,9 @@ def test_lifting_the_limit_needs_the_governor_and_confirmation(network: RunningN
 
 
 def test_rotation_needs_level_7_and_works_with_raft(tmp_path: Path) -> None:
-    with running_network(tmp_path / "network", 2, "raft", PARAMETERS) as network:
+    with run_network(
+        tmp_path / "network", members=2, engine="raft", parameters=PARAMETERS, level=6
+    ) as network:
         assert "requires protocol level 7" in rotate(network, "bank-a")[1]["error"]["sentence"]
         network.raise_to_latest_level()
         for name in network.running:

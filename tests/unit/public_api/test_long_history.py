@@ -28,9 +28,10 @@ from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.membership import SpareEntry
 from tallystick.node.node_keys import KeyFiles, open_vote_signer
 from tallystick.services.books.index.account_proofs import enable_proofs, store_proof
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.tx_builder import build_validator_set_change, parse_id
 from tallystick.web3 import Provider
+from tests.networks import run_network
 from tests.unit.public_api.validator_commands import PARAMETERS, rotate, run_cli
 from tests.verifier.npm_package import (
     app,  # noqa: F401
@@ -71,7 +72,7 @@ def store_account_proof(network: RunningNetwork) -> None:
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     """A network with a payment in epoch 0 and one in the last epoch."""
     folder = tmp_path_factory.mktemp("history") / "network"
-    with running_network(folder, 1, parameters=PARAMETERS, latest_level=True) as running:
+    with run_network(folder, members=1, parameters=PARAMETERS) as running:
         running.start_books()
         store_account_proof(running)
         running.fund(running.account("bank-a"), "100.00")

@@ -61,6 +61,7 @@ def test_bank_with_lost_disk_rejoins_under_spare_id(tmp_path: Path) -> None:
     network, prepared = network_with_spare(tmp_path / "network")
     network.start()
     try:
+        network.raise_to_latest_level()
         with network.blocking_wallet("central-bank") as issuer:
             assert isinstance(issuer.issue(network.account("bank-a"), "100.00", "USD"), Settled)
         network.stop_node("bank-b")  # its disk is permanently lost

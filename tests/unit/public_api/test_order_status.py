@@ -22,7 +22,8 @@ from tallystick import (
 )
 from tallystick.errors import Denied, Held, NotSent, RefundTooLarge
 from tallystick.network.wire.genesis import Parameters
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
+from tests.networks import run_network
 from tests.unit.wallet.cli_harness import make_wallet_app
 
 LIMIT = {"asset": "USD", "tier": 1, "one_payment": "100.00", "people_decide": "500.00"}
@@ -32,9 +33,8 @@ LIMIT = {"asset": "USD", "tier": 1, "one_payment": "100.00", "people_decide": "5
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     folder = tmp_path_factory.mktemp("orders") / "network"
-    with running_network(folder, parameters=Parameters(window_ms=1_000)) as running:
+    with run_network(folder, parameters=Parameters(window_ms=1_000)) as running:
         running.start_books()
-        running.raise_level()
         with running.blocking_wallet("central-bank") as governor:
             assert governor.change({"limit": [LIMIT]})
         yield running

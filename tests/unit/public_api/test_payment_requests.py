@@ -17,10 +17,11 @@ from tallystick import LocalSigner, PaymentRequest, Rejected, Settled, Wallet
 from tallystick.errors import Denied, NotSent, OutcomeUnknown, Untrusted
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.outcomes import Interim
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.history.incoming import Incoming
+from tests.networks import run_network
 from tests.unit.wallet.cli_harness import make_wallet_app
 
 LIMIT = {
@@ -35,9 +36,8 @@ LIMIT = {
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("requests") / "network") as running:
+    with run_network(tmp_path_factory.mktemp("requests") / "network") as running:
         running.start_books()
-        running.raise_level()
         with running.blocking_wallet("central-bank") as governor:
             assert governor.change({"limit": [LIMIT]})
         running.fund(running.account("bank-a"), "1000.00")

@@ -15,17 +15,18 @@ import pytest
 from localnet.waiting import TIMEOUT_S
 from tallystick import LocalSigner, Settled
 from tallystick.errors import Closed, OutcomeUnknown, WalletError
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork
 from tallystick.wallet import event_loop_thread
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.event_loop_thread import LoopThread
+from tests.networks import run_network
 
 ORDERS = 24
 
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("threads") / "net") as running:
+    with run_network(tmp_path_factory.mktemp("threads") / "net") as running:
         running.fund(running.account("bank-a"), "1000.00")
         yield running
 

@@ -7,12 +7,12 @@ import sys
 from pathlib import Path
 
 from localnet.waiting import wait_until
-from tallystick.testing import running_network
+from tests.networks import run_network
 from tests.unit.wallet.cli_harness import LONG_TIMEOUT_SCRIPT
 
 
 def test_history_shows_payer_references(tmp_path: Path) -> None:
-    with running_network(tmp_path / "net") as network:
+    with run_network(tmp_path / "net") as network:
         network.start_books()
         network.fund(network.account("bank-a"), "100.00", "USD")
         shop = network.account("bank-b").hex()
