@@ -13,6 +13,7 @@ import atexit
 import ctypes
 import gc
 import json
+import mmap
 import os
 import random
 import runpy
@@ -21,6 +22,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
 from itertools import chain
@@ -54,6 +56,8 @@ whose folder it starts in or names, and the other parties' folders look empty to
 WALLET_TIMEOUT = "TALLYSTICK_TEST_WALLET_TIMEOUT_S"
 """An environment variable that replaces these defaults in commands. Servers keep the real ones."""
 WALLET_TIMEOUT_FIELDS = ("connect_s", "answer_s")
+CLOCK_FILE = "TALLYSTICK_TEST_CLOCK_FILE"
+"""An environment variable that names the file of a `VirtualClock`."""
 REQUEST_BYTES_MAX = 1 << 16
 _PR_SET_CHILD_SUBREAPER, _PR_SET_THP_DISABLE = 36, 41
 _CLONE_NEWNS, _MS_RDONLY, _MS_REC, _MS_PRIVATE = 0x20000, 1, 1 << 14, 1 << 18
@@ -188,6 +192,21 @@ def use_fast_keystores() -> None:
     keystore.SCRYPT_N = keystore.SCRYPT_N_FAST
 
 
+def shift_wall_clock(file: Path, set_attribute: Callable[[Any, str, Any], None] = setattr) -> None:
+    """Add the milliseconds that `file` holds at each moment to this process's wall clock."""
+    from tallystick.node.runtime.clock import WallClock
+
+    with file.open("rb") as stream:
+        offset_ms = memoryview(mmap.mmap(stream.fileno(), 8, access=mmap.ACCESS_READ)).cast("q")
+
+    def read_time_ns() -> int:
+        return time.clock_gettime_ns(time.CLOCK_REALTIME) + offset_ms[0] * 1_000_000
+
+    set_attribute(time, "time_ns", read_time_ns)
+    set_attribute(time, "time", lambda: read_time_ns() / 1e9)
+    set_attribute(WallClock.__init__, "__defaults__", (read_time_ns, time.monotonic_ns))
+
+
 def import_command(words: list[str]) -> None:
     """Import the modules of the command `tallystick WORDS`, if there is such a command."""
     from tallystick.cli.command_table import COMMANDS
@@ -300,6 +319,8 @@ def run_request(request: bytes, fds: list[int]) -> None:
     os.write(reply, b"%d" % os.getpid())
     for fd in fds:
         os.close(fd)
+    if clock_file := os.environ.get(CLOCK_FILE):
+        shift_wall_clock(Path(clock_file))
     if parties := os.environ.pop(PRIVATE_FOLDERS, ""):
         hide_other_parties(json.loads(parties), [cwd, *arguments])
     if WALLET_TIMEOUT in os.environ and "run" not in arguments[:2]:

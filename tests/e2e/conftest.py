@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from localnet.network import LocalNetwork
+from tests.virtual_clock import VirtualClock
 
 
 @pytest.fixture(scope="module")
@@ -18,3 +19,10 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNetwork]:
         yield local_network
     finally:
         local_network.stop()
+
+
+@pytest.fixture(scope="module")
+def clock(tmp_path_factory: pytest.TempPathFactory) -> Iterator[VirtualClock]:
+    """The clock of the module's networks, whose fixtures must request it."""
+    with pytest.MonkeyPatch.context() as patch:
+        yield VirtualClock(tmp_path_factory.mktemp("clock") / "offset", patch)

@@ -5,20 +5,22 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from localnet.network import BUSY_S, LocalNetwork, wait_until
+from localnet.network import LocalNetwork
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.network.wire.genesis import Parameters
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.commands import run_documented_command
 from tests.networks import run_network
 from tests.security.raw_client import RawHttpsClient
+from tests.virtual_clock import LIFETIME_S, RETENTION_S, WINDOW_S, VirtualClock
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.allow_lag, pytest.mark.timeout(600)]
 
-PARAMETERS = Parameters(max_validity_ms=10_000, window_ms=1_000)
+PARAMETERS = Parameters(max_validity_ms=LIFETIME_S * 1_000, window_ms=WINDOW_S * 1_000)
 
 
 def test_new_books_find_a_pruned_payment_once_their_gap_is_filled(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, clock: VirtualClock
 ) -> None:
     monkeypatch.setattr("tallystick.services.books.sync.gap_filler.RETRY_S", 1.0)
     with run_network(tmp_path / "net", members=1, parameters=PARAMETERS) as network:
@@ -32,8 +34,11 @@ def test_new_books_find_a_pruned_payment_once_their_gap_is_filled(
         unpruned = config.read_text()
         network.stop_node("bank-a")
         config.write_text(unpruned.replace("# archive =", "keep_days = 0\narchive ="))
+        clock.advance(RETENTION_S)
         network.start_node("bank-a")
-        wait_until(lambda: files.status("bank-a")["first"] > paid.height, "no pruning", 2 * BUSY_S)
+        wait_until(
+            lambda: files.status("bank-a")["first"] > paid.height, "no pruning", 2 * TIMEOUT_S
+        )
         last = files.status("bank-a")["height"]
         network.stop_node("bank-a")
         run_documented_command(
@@ -44,7 +49,7 @@ def test_new_books_find_a_pruned_payment_once_their_gap_is_filled(
 
         network.start_books()
         url, certificate = files.get_endpoint("books")
-        books = RawHttpsClient("127.0.0.1", urlsplit(url).port, certificate.read_text(), BUSY_S)
+        books = RawHttpsClient("127.0.0.1", urlsplit(url).port, certificate.read_text(), TIMEOUT_S)
         token = network.token("regulator")
 
         def look_up(id_: bytes) -> int:
@@ -55,11 +60,10 @@ def test_new_books_find_a_pruned_payment_once_their_gap_is_filled(
         wait_until(
             lambda: books.call("GET", "/v1/status", token=token).document.get("gaps"),
             "the books did not start from a base state",
-            BUSY_S,
         )
         assert look_up(paid.id) == look_up(bytes(32)) == 503
         run_documented_command(
             "tallystick books fill-gaps --config books/books.toml --export blocks"
         )
-        wait_until(lambda: look_up(paid.id) == 200, "the gap was not filled", BUSY_S)
+        wait_until(lambda: look_up(paid.id) == 200, "the gap was not filled")
         assert look_up(bytes(32)) == 404

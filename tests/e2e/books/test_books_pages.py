@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Page, expect
 
+from localnet.waiting import TIMEOUT_S
 from tests.books.ledgers import EverydayScenario, build_everyday_scenario
 from tests.books.page_client import PagesHarness
 from tests.e2e.browser import AXE, DESKTOP, PHONE, browser, chromium, find_axe_violations
@@ -223,10 +224,10 @@ def test_live_update_waits_while_text_is_selected(
         ledger.seal(ledger.make_transfer(day.bob, day.alice, 77_77))
         pages.index_new_blocks()
         height = f"{ledger.ledger.height}"
-        expect(tab.locator("#as-of b").first).to_have_text(height, timeout=60_000)
+        expect(tab.locator("#as-of b").first).to_have_text(height, timeout=TIMEOUT_S * 1_000)
         assert tab.get_by_text("+77.77").count() == 0
         tab.evaluate("getSelection().removeAllRanges()")
-        expect(tab.get_by_text("+77.77").first).to_be_visible(timeout=60_000)
+        expect(tab.get_by_text("+77.77").first).to_be_visible(timeout=TIMEOUT_S * 1_000)
 
 
 def test_expired_session_replaces_page_with_sign_in(browser: Browser, pages: PagesHarness) -> None:
@@ -238,7 +239,7 @@ def test_expired_session_replaces_page_with_sign_in(browser: Browser, pages: Pag
     tab.wait_for_url(page_url(pages, "/compliance"))
     try:
         pages.clock.ms += 3_600_000
-        tab.wait_for_url(re.compile("/sign-in"), timeout=60_000)
+        tab.wait_for_url(re.compile("/sign-in"), timeout=TIMEOUT_S * 1_000)
         assert tab.locator("main").count() == 1
         assert tab.locator("main table").count() == 0
     finally:

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 from sqlalchemy import Connection, func, select, update
 
+from localnet.waiting import wait_until_async
 from tallystick.common.errors import OperationalError
-from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
@@ -47,9 +47,9 @@ __all__ = ["server"]
 KILL_COUNT = 5
 
 
-@pytest.fixture
-def network(tmp_path: Path) -> Iterator[RunningNetwork]:
-    with run_network(tmp_path / "network") as running:
+@pytest.fixture(scope="module")
+def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+    with run_network(tmp_path_factory.mktemp("sync") / "network") as running:
         yield running
 
 
@@ -72,9 +72,10 @@ def read_height(connection: Connection) -> int:
 
 
 async def wait_for_height(database: Database, target_height: int) -> None:
-    async with asyncio.timeout(60):
-        while await database.read(read_height) < target_height:
-            await asyncio.sleep(0.02)
+    async def is_reached() -> bool:
+        return await database.read(read_height) >= target_height
+
+    await wait_until_async(is_reached, f"the follower did not reach block {target_height}")
 
 
 async def pay_until_stopped(network: RunningNetwork, stop: asyncio.Event) -> tuple[int, int]:
@@ -90,12 +91,14 @@ async def pay_until_stopped(network: RunningNetwork, stop: asyncio.Event) -> tup
     return count, last_height
 
 
+@pytest.mark.allow_lag
 async def test_repeatedly_killed_follower_loses_nothing(
     network: RunningNetwork, tmp_path: Path
 ) -> None:
     database, rng = SqliteDatabase(tmp_path / "books.sqlite"), random.Random(7)
     await database.write(initialize_books, network.file.genesis)
     await asyncio.to_thread(network.fund, network.account("bank-a"), "1000.00")
+    funded_height = network.node("bank-a").driver.status().height
     stop = asyncio.Event()
     pay_task = asyncio.create_task(pay_until_stopped(network, stop))
     for _ in range(KILL_COUNT):
@@ -118,9 +121,10 @@ async def test_repeatedly_killed_follower_loses_nothing(
             assert verdict.ok, verdict
             settled += verdict.status is Status.SETTLED
         assert connection.scalar(select(func.sum(tables.blocks.c.transactions))) == settled
-        return settled
+        is_later = tables.blocks.c.height > funded_height
+        return connection.scalar(select(func.sum(tables.blocks.c.transactions)).where(is_later))
 
-    assert await database.read(verify_books) == count + NEWEST
+    assert await database.read(verify_books) == count
     await database.close()
 
 
@@ -138,9 +142,11 @@ async def test_standby_follower_replaces_a_frozen_one_and_hands_back(network, se
         first = await wait_for_progress()
         standby = asyncio.create_task(follow(make_config(network.folder), database, stop))
         process.send_signal(signal.SIGSTOP)
-        async with asyncio.timeout(120):
-            while await wait_for_progress() == first:
-                pass
+
+        async def is_replaced() -> bool:
+            return await wait_for_progress() != first
+
+        await wait_until_async(is_replaced, "the standby did not take over")
         process.send_signal(signal.SIGCONT)
         await wait_for_progress()
         stop.set()
@@ -156,7 +162,7 @@ async def test_standby_follower_replaces_a_frozen_one_and_hands_back(network, se
 async def test_balances_are_reconciled_with_node_proofs(
     network: RunningNetwork, tmp_path: Path
 ) -> None:
-    account = network.account("bank-a")
+    account = network.account("bank-c")
     await asyncio.to_thread(network.fund, account, "12.50")
     config = make_config(network.folder)
     connections = NodeConnections(config, network.file)
@@ -166,9 +172,7 @@ async def test_balances_are_reconciled_with_node_proofs(
     database, stop = SqliteDatabase(tmp_path / "books.sqlite"), asyncio.Event()
     follow_task = asyncio.create_task(follow(config, database, stop))
     books = Books(database, network.file.genesis)
-    async with asyncio.timeout(60):
-        while not (tmp_path / "books.sqlite").exists():
-            await asyncio.sleep(0.01)
+    await wait_until_async((tmp_path / "books.sqlite").exists, "the follower has no database")
     await database.write(initialize_books, network.file.genesis)
     await wait_for_height(database, proven.height)
     await BalanceReconciler(books, connections).reconcile_once()
@@ -204,6 +208,7 @@ async def test_monitor_reports_only_stopped_validator(
     stopped_name = network.running[-1]
     await asyncio.to_thread(network.stop_node, stopped_name)
     await monitor.poll_once()
+    await asyncio.to_thread(network.start_node, stopped_name)
     down = [
         member
         for member in await books.run_query(list_validator_statuses, bank)

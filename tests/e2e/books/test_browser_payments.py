@@ -21,7 +21,7 @@ __all__ = ["chromium"]
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory):
-    with run_network(tmp_path_factory.mktemp("paying") / "network") as network:
+    with run_network(tmp_path_factory.mktemp("paying") / "network", members=1) as network:
         network.start_books()
         yield network
 

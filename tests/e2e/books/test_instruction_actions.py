@@ -14,11 +14,13 @@ import pytest
 from eth_account import Account
 from lxml import html
 
+from localnet.waiting import TIMEOUT_S
 from tallystick import Deal, LocalSigner
 from tallystick.network.wire.ids import AccountId
 from tallystick.testing import RunningNetwork
 from tests.books.page_client import PageClient, PageResponse
 from tests.networks import run_network
+from tests.replication import wait_until_replicated
 from tests.security.raw_client import RawHttpsClient
 
 LIMITS = {"one_payment": "500.00", "in_24_hours": "5000.00", "people_decide": "5000.00"}
@@ -79,9 +81,7 @@ def create_user(net: RunningNetwork, bank: str, **funds: str) -> User:
     account = net.open_account(bank, LocalSigner(secret))
     for asset, amount in funds.items():
         net.fund(account, amount, asset)
-    holder = User(net, bank, secret, account, open_session(net, net.account_token(bank, account)))
-    wait_for_books(holder)
-    return holder
+    return User(net, bank, secret, account, open_session(net, net.account_token(bank, account)))
 
 
 def create_staff_user(net: RunningNetwork, bank: str) -> User:
@@ -91,13 +91,8 @@ def create_staff_user(net: RunningNetwork, bank: str) -> User:
 
 def open_session(net: RunningNetwork, token: str) -> PageClient:
     certificate = (net.folder / "books" / "keys" / "tls.crt").read_text()
-    edge = RawHttpsClient("127.0.0.1", urlsplit(net.file.books[0].url).port, certificate, 60)
+    edge = RawHttpsClient("127.0.0.1", urlsplit(net.file.books[0].url).port, certificate, TIMEOUT_S)
     return PageClient(SimpleNamespace(edge=edge)).sign_in(token)
-
-
-def wait_for_books(holder: User) -> None:
-    height = holder.net.node(holder.net.running[0]).driver.status().height
-    holder.pages.open(f"/pending/00?min_height={height}")
 
 
 def test_shop_captures_partially_and_voids_authorizations(net: RunningNetwork) -> None:
@@ -224,13 +219,11 @@ def test_pages_issue_and_redeem_as_the_delegated_issuer(net: RunningNetwork) -> 
     delegate.pages = open_session(net, net.token("central-bank"))
     with net.blocking_wallet("central-bank") as root:
         assert root.assign_bank_role("issuer", delegate.account)
-        wait_for_books(delegate)
         issuance = {"creditor": delegate.account.hex(), "asset": "USD", "amount": "9"}
         delegate.sign(delegate.submit(delegate.pages.open("/issue"), **issuance))
-        wait_for_books(delegate)
+        wait_until_replicated()
         delegate.sign(delegate.submit(delegate.pages.open("/redeem"), asset="USD", amount="4"))
         assert root.assign_bank_role("issuer", None)
-    wait_for_books(delegate)
     assert delegate.get_funds() == ("5.00", "0.00")
 
 

@@ -3,11 +3,11 @@
 import re
 import shlex
 import shutil
-import time
 from pathlib import Path
 
 from typer.testing import CliRunner
 
+from localnet.waiting import wait_until
 from tallystick import LocalSigner
 from tallystick import __main__ as main
 from tallystick.testing import RunningNetwork
@@ -42,8 +42,10 @@ def run(command: str) -> tuple[int, str]:
 
 def run_until(command: str, lines: list[str]) -> str:
     """Repeat a read-only command until it prints these lines, because the services may lag."""
-    deadline_s = time.monotonic() + 90
-    while any(line not in (output := run(command)[1]) for line in lines):
-        assert time.monotonic() < deadline_s, output
-        time.sleep(0.5)
-    return output
+
+    def check_output() -> str:
+        output = run(command)[1]
+        assert all(line in output for line in lines), output
+        return output
+
+    return wait_until(check_output, command, ignoring=AssertionError, interval_s=0.5)

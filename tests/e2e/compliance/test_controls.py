@@ -4,7 +4,6 @@ import asyncio
 import json
 import re
 import shlex
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from string import Template
@@ -12,8 +11,10 @@ from string import Template
 import pytest
 from typer.testing import CliRunner
 
+from localnet.waiting import wait_until, wait_until_async
 from tallystick import RestrictionFlag
 from tallystick.__main__ import app
+from tallystick.common.clock import unix_ms
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.reason_codes import RejectReason
@@ -25,8 +26,10 @@ from tallystick.wallet.history.limit_replay import call_books
 from tests.e2e.commands import add_staff_profile
 from tests.e2e.wallets import connect_new_customer, rejection_reason
 from tests.networks import run_network
+from tests.virtual_clock import LIFETIME_S, VirtualClock
 
 GUIDE = Path(__file__).resolve().parents[3] / "docs/guides/aml-controls.md"
+HOUR_MS = 3_600_000
 REVIEWED = {"asset": "USD", "tier": 1, "one_payment": "1.00", "people_decide": "50000.00"}
 
 
@@ -189,54 +192,70 @@ def test_books_service_lists_findings_and_simulates_limit_change(net: RunningNet
         assert bank.change({"bank_rule": [rule | {"threshold": "1.00", "action": "report"}]})
         assert all(payer.pay(shop, f"{amount}.00", "USD") for amount in range(2, 20))
     net.start_books()
-    assert asyncio.run(_wait_for_finding_amounts(net, "bank-b", 18)) == list(
-        range(19_00, 1_00, -1_00)
-    )
-    assert asyncio.run(_wait_for_finding_amounts(net, "bank-a", 0)) == []
+    assert asyncio.run(_fetch_finding_amounts(net, "bank-b")) == list(range(19_00, 1_00, -1_00))
+    assert asyncio.run(_fetch_finding_amounts(net, "bank-a")) == []
     with net.blocking_wallet("central-bank") as governor, net.blocking_wallet("bank-a") as bank:
         plan = governor.plan_change({"limit": [{"asset": "USD", "tier": 1, "one_payment": "17"}]})
         (total,) = bank.replay_change(plan).totals
         assert (total.after, total.payments, total.amount_minor) == ("REJECT", 2, "3700")
 
 
-async def _wait_for_finding_amounts(net: RunningNetwork, bank: str, count: int) -> list[int]:
-    """Return the amounts of a bank's findings, once the books service lists `count` of them."""
-    async with net.wallet(bank) as wallet, asyncio.timeout(60):
-        while True:
-            page = await call_books(wallet.books._endpoints, "GET", "/v1/incoming-findings", dict)
-            if len(page["findings"]) >= count:
-                return [int(finding["amount_minor"]) for finding in page["findings"]]
-            await asyncio.sleep(0.25)
+async def _fetch_finding_amounts(net: RunningNetwork, bank: str) -> list[int]:
+    async with net.wallet(bank) as wallet:
+        page = await call_books(wallet.books._endpoints, "GET", "/v1/incoming-findings", dict)
+    return [int(finding["amount_minor"]) for finding in page["findings"]]
 
 
-def test_payer_can_cancel_overdue_hold_before_expiry_sweep(tmp_path: Path) -> None:
-    parameters = Parameters(window_ms=3_600_000)  # the sweep runs at the end of each window
-    with (
-        run_network(tmp_path / "net", members=1, parameters=parameters) as net,
-        net.blocking_wallet("central-bank") as governor,
-        connect_new_customer(net) as payer,
-    ):
-        assert governor.change({"limit": [REVIEWED]})
-        held = payer.pay(net.account("bank-b"), "900.00", "USD", may_wait=True, valid_for_s=3)
+@pytest.fixture(scope="module")
+def hourly_net(
+    tmp_path_factory: pytest.TempPathFactory, clock: VirtualClock
+) -> Iterator[RunningNetwork]:
+    """A network that holds payments above 1.00, and sweeps the expired ones on the hour."""
+    folder = tmp_path_factory.mktemp("hourly") / "net"
+    with run_network(folder, members=1, parameters=Parameters(window_ms=HOUR_MS)) as network:
+        with network.blocking_wallet("central-bank") as governor:
+            assert governor.change({"limit": [REVIEWED]})
+        yield network
+
+
+def advance_ledger_time(net: RunningNetwork, clock: VirtualClock, time_ms: int) -> None:
+    clock.advance_to(time_ms)
+    driver = net.node("bank-a").driver
+    wait_until(lambda: driver.status().block_time_ms > time_ms, "the ledger's time stands still")
+
+
+def round_up_to_hour(time_ms: int) -> int:
+    return (time_ms // HOUR_MS + 1) * HOUR_MS
+
+
+def test_payer_can_cancel_overdue_hold_before_expiry_sweep(
+    hourly_net: RunningNetwork, clock: VirtualClock
+) -> None:
+    net = hourly_net
+    advance_ledger_time(net, clock, round_up_to_hour(unix_ms()))
+    with connect_new_customer(net) as payer:
+        held = payer.pay(
+            net.account("bank-b"), "900.00", "USD", may_wait=True, valid_for_s=LIFETIME_S
+        )
         assert isinstance(held, Interim)
-        until_ms = decode(held.receipt.transaction).valid_until_ms
-        time.sleep(max(0.0, until_ms / 1_000 - time.time()) + 0.1)
-        while payer.balance().time_ms <= until_ms:
-            net.fund(governor.account, "0.01")
+        advance_ledger_time(net, clock, decode(held.receipt.transaction).valid_until_ms)
         assert payer.balance().minor["USD"] == 4_100_00
         assert payer.cancel(held)
         assert payer.balance().minor["USD"] == 5_000_00
         assert isinstance(payer.wait_for_outcome(held), Expired)
 
 
-def test_non_inclusion_proof_does_not_reveal_adjacent_held_payment(tmp_path: Path) -> None:
-    with run_network(tmp_path / "net", members=1, parameters=Parameters(window_ms=1_000)) as net:
-        with net.blocking_wallet("central-bank") as governor, connect_new_customer(net) as payer:
-            assert governor.change({"limit": [REVIEWED]})
-            held = payer.pay(net.account("bank-b"), "900.00", "USD", may_wait=True, valid_for_s=3)
-            assert isinstance(held, Interim)
-        until_ms = decode(held.receipt.transaction).valid_until_ms
-        proof = asyncio.run(_fetch_non_inclusion_proof(net, until_ms))
+def test_non_inclusion_proof_does_not_reveal_adjacent_held_payment(
+    hourly_net: RunningNetwork, clock: VirtualClock
+) -> None:
+    net = hourly_net
+    with connect_new_customer(net) as payer:
+        # No other transaction expires in this window, so the payment is the proof's neighbour.
+        held = payer.pay(net.account("bank-b"), "900.00", "USD", may_wait=True, valid_for_s=7_200)
+    assert isinstance(held, Interim)
+    until_ms = decode(held.receipt.transaction).valid_until_ms
+    advance_ledger_time(net, clock, round_up_to_hour(until_ms))
+    proof = asyncio.run(_fetch_non_inclusion_proof(net, until_ms))
     entries = [proof[side]["entry"] for side in ("before", "after") if proof.get(side)]
     entry_prefix = held.reference.account.hex() + held.reference.id.hex()
     (flag,) = [entry[168:170] for entry in entries if entry.startswith(entry_prefix)]
@@ -249,10 +268,11 @@ async def _fetch_non_inclusion_proof(
     """Return bank-b's non-inclusion proof for an unused id, once its window has closed."""
     zeros = "00" * 32
     path = f"/v1/absences/{net.account('bank-b').hex()}/{zeros}?digest={zeros}"
-    async with net.wallet("bank-b") as wallet, asyncio.timeout(60):
-        while True:
+    async with net.wallet("bank-b") as wallet:
+
+        async def fetch_proof() -> dict[str, dict[str, str]] | None:
             node = wallet.endpoints.nodes[0]
             response = await wallet.endpoints.call(node, "GET", f"{path}&valid_until_ms={until_ms}")
-            if response.status == 200:
-                return dict(json.loads(response.body))
-            await asyncio.sleep(0.25)
+            return json.loads(response.body) if response.status == 200 else None
+
+        return await wait_until_async(fetch_proof, "the window did not close")

@@ -5,12 +5,12 @@ the SDK.
 import json
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S
 from tallystick import LocalSigner
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import AccountId
@@ -22,6 +22,7 @@ from tallystick.wallet.core.outcomes import Expired, Interim, Outcome, Rejected,
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import OutcomeUnknown
 from tests.networks import run_network
+from tests.virtual_clock import LIFETIME_S, VirtualClock
 
 LIMITS = {
     "limit": [
@@ -34,10 +35,6 @@ LIMITS = {
         }
     ]
 }
-EXPIRY_S = 20
-"""Long enough to order a payment on a busy machine. It elapses while the tests before the expiry
-test run.
-"""
 
 
 class ReviewHarness:
@@ -54,17 +51,12 @@ class ReviewHarness:
         net.fund(self.account, "10000.00")
         with net.blocking_wallet("central-bank") as governor:
             assert isinstance(governor.change(LIMITS), Settled)
-        key = LocalSigner.generate()
-        other_account = net.open_account("bank-a", key)
-        net.fund(other_account, "300.00")
-        with net.blocking_wallet("bank-a", other_account, key) as customer:
-            self.unreviewed_payment = customer.pay(
-                self.shop, "300.00", "USD", may_wait=True, valid_for_s=EXPIRY_S
-            )
 
 
 @pytest.fixture(scope="module")
-def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReviewHarness]:
+def harness(
+    tmp_path_factory: pytest.TempPathFactory, clock: VirtualClock
+) -> Iterator[ReviewHarness]:
     folder = tmp_path_factory.mktemp("waiting") / "net"
     with run_network(folder, parameters=Parameters(window_ms=2_000)) as net:
         yield ReviewHarness(net)
@@ -90,7 +82,7 @@ async def test_payment_is_held_until_bank_releases_it(harness: ReviewHarness) ->
         with pytest.raises(OutcomeUnknown, match="An earlier payment with this id is not final"):
             await alice.pay(harness.shop, "200.00", "USD", id="rent-7")
         assert isinstance(await bank.let_go(held), Settled)
-        outcome = await alice.end_of(held, timeout_s=20)
+        outcome = await alice.end_of(held, timeout_s=TIMEOUT_S)
         assert isinstance(outcome, Settled)
         assert outcome.payment is not None
         assert outcome.payment.amount_minor == 200_00
@@ -118,7 +110,9 @@ async def test_denied_and_cancelled_payments_release_funds(harness: ReviewHarnes
         ]
         assert isinstance(await bank.deny(denied), Settled)
         assert isinstance(await alice.cancel(cancelled), Settled)
-        outcomes = [await alice.end_of(payment, timeout_s=20) for payment in (denied, cancelled)]
+        outcomes = [
+            await alice.end_of(payment, timeout_s=TIMEOUT_S) for payment in (denied, cancelled)
+        ]
         assert [type(outcome) for outcome in outcomes] == [Rejected, Rejected]
         assert [outcome.reason for outcome in outcomes] == [
             RejectReason.DENIED,
@@ -148,7 +142,7 @@ async def test_payment_above_threshold_needs_dual_approval(harness: ReviewHarnes
         assert isinstance(repeated, Rejected)
         assert repeated.reason is RejectReason.SECOND_PERSON
         assert isinstance(await bank.let_go(held), Settled)
-        assert isinstance(await alice.end_of(held, timeout_s=20), Settled)
+        assert isinstance(await alice.end_of(held, timeout_s=TIMEOUT_S), Settled)
 
 
 async def test_limits_report_remaining_amount_and_binding_limit(harness: ReviewHarness) -> None:
@@ -183,10 +177,7 @@ def test_reviewer_lists_and_denies_held_payment_by_cli(harness: ReviewHarness) -
         assert result.stderr == ""
         return json.loads(result.stdout)
 
-    held_by_digest, deadline_s = dict[str, Any](), time.monotonic() + 120
-    while held.reference.digest.hex() not in held_by_digest:  # the books service may be lagging
-        assert time.monotonic() < deadline_s, held_by_digest
-        held_by_digest = {entry["digest"]: entry for entry in run_cli("waiting", "list")["waiting"]}
+    held_by_digest = {entry["digest"]: entry for entry in run_cli("waiting", "list")["waiting"]}
     held_entry = held_by_digest[held.reference.digest.hex()]
     assert (held_entry["amount"], held_entry["asset"], held_entry["payee"]) == (
         "400.00",
@@ -237,9 +228,12 @@ def test_payment_settles_only_with_low_fraud_score(harness: ReviewHarness) -> No
         assert isinstance(governor.change({"limit": [disabled_limit]}), Settled)
 
 
-async def test_unreviewed_payment_expires(harness: ReviewHarness) -> None:
-    assert isinstance(harness.unreviewed_payment, Interim)
+async def test_unreviewed_payment_expires(harness: ReviewHarness, clock: VirtualClock) -> None:
+    async with harness.net.wallet("bank-a", harness.account, harness.alice) as alice:
+        held = await alice.pay(harness.shop, "300.00", "USD", may_wait=True, valid_for_s=LIFETIME_S)
+    assert isinstance(held, Interim)
+    clock.advance(LIFETIME_S)
     async with harness.net.wallet("bank-a") as bank:
-        outcome = await bank.end_of(harness.unreviewed_payment, timeout_s=180)
+        outcome = await bank.end_of(held, timeout_s=TIMEOUT_S)
     assert isinstance(outcome, Expired)
     assert outcome.reason is RejectReason.NOBODY_DECIDED

@@ -60,7 +60,6 @@ def test_guide_commands_print_documented_output(network: LocalNetwork) -> None:
         output = " ".join(run_cli_process(network, *args).split())
         missing = [line for line in expected_lines if " ".join(line.split()) not in output]
         assert not missing, output
-    network.wait_for_same_state(network.members)
     outcomes = [
         json.loads(
             run_cli_process(

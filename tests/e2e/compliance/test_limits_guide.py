@@ -4,7 +4,6 @@ and print what the page shows.
 
 import json
 import re
-import time
 from pathlib import Path
 
 import pytest
@@ -31,12 +30,8 @@ def test_documented_commands_print_documented_output(network: LocalNetwork) -> N
     network.start(BOOKS)
     network.wait_for_books()
     for command, expected_lines in iter_documented_commands(page):
-        deadline = time.monotonic() + 60
-        while True:  # the books service may lag slightly
-            output = " ".join(run_cli_process(network, *command).split())
-            missing = [line for line in expected_lines if " ".join(line.split()) not in output]
-            if not missing or command[0] != "rules" or time.monotonic() > deadline:
-                break
+        output = " ".join(run_cli_process(network, *command).split())
+        missing = [line for line in expected_lines if " ".join(line.split()) not in output]
         assert not missing, output
     assert (network.folder / "chart.png").read_bytes().startswith(b"\x89PNG")
     assert "CAP_PER_PAYMENT" in run_cli_process(

@@ -1,6 +1,5 @@
 """The data subject request guide runs as written: a customer's data is exported and then erased."""
 
-import asyncio
 import json
 import re
 import subprocess
@@ -10,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from localnet.waiting import wait_until_async
 from tallystick import receipt_from_bytes
 from tallystick.cli.operator_support.books_session import run_with_books
 from tallystick.network.wire.transactions.codec import decode
@@ -27,7 +27,7 @@ PERSONAL_DATA = "Mustermann", "mustermann", "DE89370400440532013000"
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with run_network(tmp_path_factory.mktemp("people") / "net") as running:
+    with run_network(tmp_path_factory.mktemp("people") / "net", members=1) as running:
         running.start_books()
         yield running
 
@@ -105,11 +105,12 @@ def test_open_case_blocks_erasure_and_is_not_exported(
         )
         alert = NewAlert(AlertSource.RULE, bank, "key", "Pass-through", 1, account)
         await books.database.write_durably(raise_alerts, [alert])
-        async with asyncio.timeout(60):
-            while (
-                await books.database.read(verify_access_log_chain, books.keys, bank)
-            ).entries < 2:
-                await asyncio.sleep(0.2)
+
+        async def is_alert_logged() -> bool:
+            chain = await books.database.read(verify_access_log_chain, books.keys, bank)
+            return chain.entries >= 2
+
+        await wait_until_async(is_alert_logged, "the alert did not open a case")
 
     run_with_books(Path(config), raise_alert)
     assert "case 1 event 2: alert" in run_documented_command(

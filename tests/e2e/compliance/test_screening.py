@@ -6,12 +6,13 @@ import subprocess
 import sys
 import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 import pytest
 from msgspec.structs import replace
 
+from localnet.waiting import TIMEOUT_S, wait_until, wait_until_async
 from tallystick import BlockingWallet, Wallet
 from tallystick.deploy.credentials import tokens
 from tallystick.deploy.site.files import edit_settings
@@ -29,13 +30,6 @@ from tests.networks import run_network
 from tests.unit.network.iso20022.samples import UETR
 
 BANK, SHOP_BANK = "bank-b", "bank-c"
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline_s = time.monotonic() + 120
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.2)
 
 
 @dataclass
@@ -74,17 +68,13 @@ def screened(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ScreenedNetwo
         subprocess.run([*fraud, *import_list, "--bank", BANK], cwd=net.folder, check=True)
 
         def is_connected() -> bool:
-            try:
-                with urllib.request.urlopen(
-                    f"http://127.0.0.1:{port}/readyz", timeout=5
-                ) as response:
-                    return json.load(response)["validators"]["connected"] == 4
-            except OSError:
-                return False
+            url = f"http://127.0.0.1:{port}/readyz"
+            with urllib.request.urlopen(url, timeout=TIMEOUT_S) as response:
+                return json.load(response)["validators"]["connected"] == 4
 
         with subprocess.Popen([*fraud, "run"], cwd=net.folder) as service:
             try:
-                wait_until(is_connected)
+                wait_until(is_connected, "the fraud service did not connect", ignoring=OSError)
                 yield ScreenedNetwork(net, attester, payer, shops)
             finally:
                 service.kill()
@@ -136,10 +126,8 @@ async def clear_only_hit(net: RunningNetwork) -> None:
     bank = next(entry.id for entry in genesis.participants if entry.name == BANK)
     scopes, expires_s = frozenset({Scope.COMPLIANCE, Scope.READ_OWN}), int(time.time()) + 3_600
     token = tokens.issue_token(issuer, Terms.of(genesis).chain, "anna", scopes, bank, expires_s)
-    async with Wallet(net.file, token=token) as officer, asyncio.timeout(120):
-        while not (hits := await officer.books.hits.listed()):  # another process
-            await asyncio.sleep(0.2)
-        (hit,) = hits
+    async with Wallet(net.file, token=token) as officer:
+        (hit,) = await wait_until_async(officer.books.hits.listed, "the service stored no hit")
         await officer.books.hits.clear(hit, "Another company of the same name.")
 
 
@@ -149,7 +137,7 @@ def test_possible_match_is_held_and_settles_once_cleared(screened: ScreenedNetwo
         held = wallet.pay_request(request, allow_hold=True)
         assert isinstance(held, Interim)
         asyncio.run(clear_only_hit(screened.net))
-        assert isinstance(wallet.wait_for_outcome(held, timeout_s=120), Settled)
+        assert isinstance(wallet.wait_for_outcome(held, timeout_s=TIMEOUT_S), Settled)
 
 
 def test_screening_survives_loss_and_restart_of_validator(screened: ScreenedNetwork) -> None:
@@ -179,4 +167,4 @@ def test_payment_shares_its_attestations_block_only_with_setting(screened: Scree
         net.stop_node(name)
         edit_settings(net.folder / "nodes" / name / "node.toml", {"same_block_attestations": True})
         net.start_node(name)
-    wait_until(pay_in_one_block)  # it takes two blocks until the service has reconnected
+    wait_until(pay_in_one_block, "the fraud service did not reconnect", interval_s=0.2)

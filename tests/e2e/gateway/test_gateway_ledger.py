@@ -179,7 +179,7 @@ async def test_held_payment_carries_message_root_and_announced_deadline(net, gat
         assert await gateway.answers(build_message(uetr, amount="200.00")) == ["PDNG"]
         held = await bank.resolve(bank.account, derive_payment_id("pacs.008", uetr))
     signed = decode(held.receipt.transaction)
-    assert (get_payment_reference(signed), signed.valid_until_ms) == (root, announced[0].until_ms)
+    assert (get_payment_reference(signed), signed.settle_by_ms) == (root, announced[0].until_ms)
 
 
 async def test_payment_above_limit_is_rejected_unless_holds_are_allowed(gateway_dir, uetr):

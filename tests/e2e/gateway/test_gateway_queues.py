@@ -33,9 +33,7 @@ from tests.e2e.gateway.stepped_gateway import (
 )
 from tests.networks import run_network
 from tests.unit.network.iso20022.samples import DAY, sample_document
-from tests.virtual_clock import VirtualClock, virtual_clock
-
-__all__ = ["virtual_clock"]
+from tests.virtual_clock import VirtualClock
 
 RECALL, STATUS, RETURN = "camt.056.001.08", "pacs.028.001.03", "pacs.004.001.09"
 HOUR_MS = 3_600_000
@@ -45,7 +43,7 @@ LEAD_MS = 45_000
 
 @pytest.fixture(scope="module")
 def level_5(
-    tmp_path_factory: pytest.TempPathFactory, virtual_clock: VirtualClock
+    tmp_path_factory: pytest.TempPathFactory, clock: VirtualClock
 ) -> Iterator[RunningNetwork]:
     """A network on which bank-a has no euros between tests."""
     folder = tmp_path_factory.mktemp("queues") / "network"
@@ -176,13 +174,13 @@ async def test_recall_racing_with_settlement_is_rejected(net, gateway_dir, uetr,
         assert await gateway.answers(build_message(uetr, RECALL)) == ["ACSC", "RJCR NARR"]
 
 
-async def test_queued_payment_expires_at_reject_time(net, virtual_clock, gateway_dir, backup, uetr):
+async def test_queued_payment_expires_at_reject_time(net, clock, gateway_dir, backup, uetr):
     async with run_gateway(gateway_dir) as gateway:
         deadline_ms = unix_ms() + LEAD_MS
         reject_time = datetime.fromtimestamp(deadline_ms / 1_000, UTC)
         order = with_settlement_time(build_message(uetr), "RjctTm", reject_time)
         assert await gateway.answers(order) == ["PDNG"]
-        virtual_clock.advance_to(deadline_ms)
+        clock.advance_to(deadline_ms)
         await wait_for_final_transaction(net, uetr)
         assert await gateway.process_messages() == ["RJCT AM04"]
         assert "still queued at its deadline" in gateway.responses[0]
@@ -272,7 +270,7 @@ async def test_controls_give_generic_reasons_and_allow_marker_transactions(net, 
         assert await gateway.answers(*order_and_recall) == ["CNCL", "RJCT DS02"]
 
 
-async def test_customer_cutoff_and_day_close_reject_payments(net, virtual_clock, gateway_dir, uetr):
+async def test_customer_cutoff_and_day_close_reject_payments(net, clock, gateway_dir, uetr):
     customer, close_ms = str(uuid.uuid4()), unix_ms() + LEAD_MS
     today = datetime.now(UTC).date()
     day = BusinessDay(
@@ -295,7 +293,7 @@ async def test_customer_cutoff_and_day_close_reject_payments(net, virtual_clock,
         assert dollar.findtext(".//{*}SysDt/{*}Dt") == today.isoformat()
         assert len(dollar.findall(".//{*}Evt")) == 4
         assert krone.findtext(".//{*}Err/{*}Prtry") == "AM03"
-        virtual_clock.advance_to(close_ms)
+        clock.advance_to(close_ms)
         await wait_for_final_transaction(net, uetr, "pacs.009")
         assert await gateway.process_messages() == ["RJCT ED05"]
         next_date = today + timedelta(days=1)

@@ -25,13 +25,8 @@ from msgspec import structs
 from web3 import Web3
 
 import tallystick.web3
-from localnet.network import (
-    BUSY_S,
-    ChildProcess,
-    find_free_ports,
-    get_first_port,
-    tallystick_command,
-)
+from localnet.network import ChildProcess, find_free_ports, get_first_port, tallystick_command
+from localnet.waiting import wait_until_async
 from tallystick import BlockingWallet, LocalSigner, Wallet
 from tallystick.common.atomic_files import create_private_file
 from tallystick.common.clock import unix_ms
@@ -425,13 +420,13 @@ class Gateway:
             vault.close()
 
     async def wait_for_message(self, folder: str, *texts: str) -> None:
-        deadline_s = time.monotonic() + BUSY_S
-        while True:
-            messages = [path.read_text() for path in self.folder.glob(f"messages/{folder}/*.xml")]
-            if any(all(text in message for text in texts) for message in messages):
-                return
-            assert time.monotonic() < deadline_s, messages
-            await asyncio.sleep(0.1)
+        def read_messages() -> list[str]:
+            return [path.read_text() for path in self.folder.glob(f"messages/{folder}/*.xml")]
+
+        def has_message() -> bool:
+            return any(all(text in message for text in texts) for message in read_messages())
+
+        await wait_until_async(has_message, read_messages)
 
 
 async def test_running_gateway_exchanges_payments_with_admitted_banks_shard(

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from typer.testing import CliRunner, Result
 
 from localnet.gateway import BICS, LocalGateway
-from localnet.network import LocalNetwork, wait_until
+from localnet.network import LocalNetwork
 from tallystick import LocalSigner, Rejected, Settled
 from tallystick.__main__ import app
 from tallystick.network.proofs import bank_records
@@ -237,5 +237,5 @@ def test_multisig_governor_changes_an_asset_through_an_approval_file(
     assert "Root keys (1 of 1 must sign)" in admission
     assert "with a supply cap of 5,000.00 EUR" in verify_receipt(outcome)
     history = "record changes --asset EUR --as bank-a"
-    wait_until(lambda: "EUR: issuer" in run_cli(history).stdout, "not indexed", 60)
+    assert "EUR: issuer" in run_cli(history).stdout
     assert "supply cap of EUR" in run_cli(history).stdout

@@ -9,9 +9,9 @@ import pytest
 from typer.testing import CliRunner
 
 from localnet.network import run_tallystick, tallystick_command
-from tallystick import NotSent
 from tallystick.cli.level import commands as protocol_upgrade
 from tallystick.contracts.protocol_levels import NEWEST
+from tallystick.errors import NotSent
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES

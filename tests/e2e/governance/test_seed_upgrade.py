@@ -13,7 +13,6 @@ from typing import Any
 
 import pytest
 
-from localnet.waiting import wait_until
 from tallystick import LocalSigner, Settled
 from tallystick.network.proofs.aml_findings import blinds_for
 from tallystick.network.proofs.state_proof import derive_blinding_salt
@@ -168,13 +167,6 @@ def test_no_route_shows_new_seed_to_another_bank_or_customer(network: RunningNet
         "height": [str(outcome.height) for outcome in outcomes],
         "place": [f"{outcome.height}-{outcome.index}" for outcome in outcomes],
     }
-
-    def read_books_height() -> int:
-        return int(
-            json.loads(http_get(network, "books", "/v1/status", network.token("bank-b")))["height"]
-        )
-
-    wait_until(lambda: read_books_height() >= outcomes[-1].height, "the books lack the payment")
 
     def find_leaked_secrets(token: str, server: str) -> list[bytes]:
         responses = read_every_route(network, server, token, values)

@@ -7,7 +7,8 @@ from pathlib import Path
 from typer.testing import CliRunner
 
 from localnet.certified_month import generate_month
-from localnet.network import OBSERVER, wait_until
+from localnet.network import OBSERVER
+from localnet.waiting import wait_until
 from tallystick.cli.audit.commands import audit_app
 from tallystick.network.wire.genesis import genesis_to_json
 from tests.vectors.levels.history_builder import genesis

@@ -11,8 +11,9 @@ from unittest.mock import Mock
 import pytest
 
 from localnet.certified_month import Month, generate_month
-from localnet.network import OBSERVER, LocalNetwork, tallystick_command, wait_until
+from localnet.network import OBSERVER, LocalNetwork, tallystick_command
 from localnet.ray_cluster import ray_cluster, replay_killing_a_worker
+from localnet.waiting import wait_until
 from tallystick.common.errors import OperationalError
 
 

@@ -17,12 +17,13 @@ from typer.testing import CliRunner
 
 from demos.disaster import back_up_keys, destroy_disk, find_missing_receipts, wait_until_listening
 from localnet.bulk_client import load_root_wallet
-from localnet.network import BUSY_S, LocalNetwork, tallystick_command, wait_until
+from localnet.network import LocalNetwork, tallystick_command
 from localnet.releases import (
     find_release_unavailable_reason,
     run_release_command,
     unpack_previous_release,
 )
+from localnet.waiting import TIMEOUT_S
 from tallystick import Settled
 from tallystick.cli.recover.commands import recover_app
 from tallystick.consensus.accountability.double_sign_guard import generation_for_view
@@ -31,8 +32,10 @@ from tallystick.network.proofs.receipts import Receipt
 from tallystick.node.maintenance.disaster.files import read_report
 from tallystick.node.runtime.vote_signer import write_vote_key
 from tests.e2e.ledger.id_lookups import assert_id_is_remembered
+from tests.e2e.ledger.pruning import init_pruning_network, prune_all_blocks
+from tests.virtual_clock import VirtualClock
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.allow_lag, pytest.mark.timeout(600)]
 
 SURVIVORS, LOST = ("bank-b", "bank-c"), ("bank-a", "bank-d")
 
@@ -47,7 +50,7 @@ class Recovery:
 def issue(network: LocalNetwork) -> Receipt:
     async def send() -> Receipt:
         async with load_root_wallet(network, "central-bank") as wallet:
-            outcome = await wallet.issue(wallet.account, "1.00", "USD", timeout_s=BUSY_S)
+            outcome = await wallet.issue(wallet.account, "1.00", "USD", timeout_s=TIMEOUT_S)
         assert isinstance(outcome, Settled), outcome
         return outcome.receipt
 
@@ -164,18 +167,15 @@ def test_freeze_and_apply_refuse_unsuitable_nodes(recovery: Recovery, tmp_path: 
         shutil.rmtree(empty_machine)
 
 
-def test_lost_validators_download_the_ledger_from_pruned_survivors(tmp_path: Path):
-    network = LocalNetwork.init(tmp_path / "network", engine="raft", window_s=2, validity_s=12)
-    network.enable_pruning()
+def test_lost_validators_download_the_ledger_from_pruned_survivors(
+    tmp_path: Path, clock: VirtualClock
+):
+    network = init_pruning_network(tmp_path / "network", "raft")
     try:
         network.start_all(observer=False)
         outcome = issue(network).outcome
         height = outcome.height
-        wait_until(
-            lambda: min(status["first"] for status in network.fetch_statuses()) > height,
-            "the validators did not prune",
-            300,
-        )
+        prune_all_blocks(network, clock)
         lose_and_recover(network)
         assert generation_for_view(issue(network).block.certificate.view) == 1
         assert all(network.status(name)["first"] > height for name in LOST)

@@ -7,7 +7,7 @@ import json
 import shutil
 import signal
 import ssl
-import time
+from contextlib import contextmanager
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, patch
 from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
@@ -15,10 +15,13 @@ from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 import pytest
 from typer.testing import CliRunner
 
-from localnet.network import BUSY_S, OBSERVER, LocalNetwork, ScriptError, wait_until
+from localnet.errors import ScriptError
+from localnet.network import OBSERVER
 from localnet.releases import CURRENT_PYTHON, MixedNetwork, unpack_previous_release
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.__main__ import app
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.deploy.doctor.findings import Verdict
 from tallystick.deploy.doctor.id_history import diagnose_id_history
 from tallystick.network.proofs.uetr_ids import derive_payment_id
@@ -30,8 +33,9 @@ from tallystick.wallet.errors import Unreachable
 from tallystick.wallet.history.client import BooksClient
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.payment_requests.gateway_returns import fetch_returned_amount
+from tests.e2e.ledger.pruning import init_pruning_network, prune_all_blocks
+from tests.virtual_clock import RETENTION_S, VirtualClock
 
-VALIDITY_S = 10
 OWN = "bank-a"
 UETR = "eb6305c9-1f7f-49de-aed0-16487c27b42d"
 pytestmark = pytest.mark.timeout(900)
@@ -58,17 +62,6 @@ def pay_file(network, *options, amount="4.00", exit_code=0):
     return run_as_bank(network, "pay", "--file", file, *options, exit_code=exit_code)
 
 
-def wait_until_pruned(network):
-    height = max(status["height"] for status in network.fetch_statuses())
-    wait_until(
-        lambda: (
-            time.sleep(1) or all(status["first"] > height for status in network.fetch_statuses())
-        ),
-        "the blocks are not pruned",
-        3 * BUSY_S,
-    )
-
-
 def has_complete_ids(network, name, reference):
     """Return whether one validator claims every id, which must then include this one."""
     url, certificate = network.get_endpoint(name)
@@ -80,7 +73,7 @@ def has_complete_ids(network, name, reference):
     opener = build_opener(
         ProxyHandler({}), HTTPSHandler(context=ssl.create_default_context(cafile=certificate))
     )
-    with opener.open(request, timeout=BUSY_S) as response:
+    with opener.open(request, timeout=TIMEOUT_S) as response:
         document = json.load(response)
     assert document["used"] or not document["complete"]
     return document["complete"]
@@ -120,16 +113,16 @@ def returned_payments():
     return []
 
 
-@pytest.fixture(scope="module")
-def network(tmp_path_factory, returned_payments):
-    folder = tmp_path_factory.mktemp("ids") / "network"
-    LocalNetwork.init(folder, window_s=1, validity_s=VALIDITY_S).enable_pruning()
+@contextmanager
+def run_funded_network(folder, level=NEWEST):
+    """Run a network on which bank-a has been funded after one of its batches was rejected."""
+    init_pruning_network(folder)
     mixed = MixedNetwork(folder)
     mixed.python_by_node = dict.fromkeys(mixed.members, CURRENT_PYTHON)
     own = mixed.document | {"endpoints": [mixed.entry(OWN)], "books": []}
     (folder / "own.json").write_text(json.dumps(own))
     try:
-        mixed.start_all(observer=False, level=8)
+        mixed.start_all(observer=False, level=level)
         pay_file(mixed, "--batch", "unfunded", exit_code=1)
         run_cli(
             "issue",
@@ -141,17 +134,35 @@ def network(tmp_path_factory, returned_payments):
             "--network",
             folder,
         )
-        pay_file(mixed, "--batch", "may")
-        pay_file(mixed)
-        returned_payments.append(pay_and_return(mixed))
-        wait_until_pruned(mixed)
         yield mixed
     finally:
         mixed.stop()
 
 
+@pytest.fixture(scope="module")
+def network(tmp_path_factory, returned_payments, clock):
+    with run_funded_network(tmp_path_factory.mktemp("ids") / "network") as mixed:
+        pay_file(mixed, "--batch", "may")
+        pay_file(mixed)
+        returned_payments.append(pay_and_return(mixed))
+        prune_all_blocks(mixed, clock)
+        yield mixed
+
+
+@pytest.fixture
+def level_8_network(tmp_path, monkeypatch):
+    """A pruned network that release 0.4.0 supports. That release reads the real clock, so the
+    network starts in the past.
+    """
+    clock = VirtualClock(tmp_path / "clock", monkeypatch)
+    clock.advance(-RETENTION_S)
+    with run_funded_network(tmp_path / "network", level=8) as mixed:
+        prune_all_blocks(mixed, clock)
+        yield mixed
+
+
 def test_named_batch_is_paid_once_and_unnamed_file_recurs(network):
-    wait_until(lambda: diagnose(network).severity is Verdict.OK, "the ids are incomplete", BUSY_S)
+    wait_until(lambda: diagnose(network).severity is Verdict.OK, "the ids are incomplete")
     assert pay_file(network, "--batch", "may")["settled_before"] == 1
     (error,) = pay_file(network, "--batch", "may", amount="5.00", exit_code=2)["faults"]
     assert "different details" in error["sentence"]
@@ -164,7 +175,7 @@ async def test_books_cannot_hide_or_shrink_a_pruned_return(network, returned_pay
     file, token = network.folder / "own.json", network.token(OWN)
     async with Wallet.connect(file, None, payment.account, token) as wallet:
         report.settled_minor = "100"
-        assert await fetch_returned_amount(wallet, payment, [], BUSY_S) == (1_00, 0)
+        assert await fetch_returned_amount(wallet, payment, [], TIMEOUT_S) == (1_00, 0)
         for report.settled_minor in ("0", "99"):
             with pytest.raises(Unreachable, match="true amount"):
                 await fetch_returned_amount(wallet, payment, [], 0)
@@ -190,14 +201,14 @@ def test_books_that_deny_a_payment_do_not_cause_a_second_one(network):
 def test_validator_backfills_from_the_others_and_rotates_its_key(network):
     folder = network.node_folder(OWN)
     config = folder / "node.toml"
-    assert network.signal(OWN, signal.SIGTERM, BUSY_S) == 0
+    assert network.signal(OWN, signal.SIGTERM, TIMEOUT_S) == 0
     for lost in (folder / "data" / "ids", folder / "archive"):
         shutil.rmtree(lost)
     run_cli("ledger", "repair", "--config", config, "--rebuild")  # downloads a snapshot
     network.start(OWN)
     network.wait_ready(OWN)
     wait_until(
-        lambda: has_complete_ids(network, OWN, "may/INV-7"), "nothing is backfilled", 2 * BUSY_S
+        lambda: has_complete_ids(network, OWN, "may/INV-7"), "nothing is backfilled", 2 * TIMEOUT_S
     )
     create_key_file(folder / "keys" / "new.key")
     config.write_text(
@@ -210,7 +221,8 @@ def test_validator_backfills_from_the_others_and_rotates_its_key(network):
 
 
 @pytest.mark.parametrize("rolls_back", [False, pytest.param(True, marks=pytest.mark.long)])
-def test_previous_release_joins_and_takes_over_a_validator(network, tmp_path, rolls_back):
+def test_previous_release_joins_and_takes_over_a_validator(level_8_network, tmp_path, rolls_back):
+    network = level_8_network
     try:
         earlier = unpack_previous_release(tmp_path, "38c6d2d", "0.4.0")
     except ScriptError as error:
@@ -219,14 +231,14 @@ def test_previous_release_joins_and_takes_over_a_validator(network, tmp_path, ro
         network.python_by_node[OBSERVER] = earlier
         network.start(OBSERVER, "--join")
         network.wait_ready(OBSERVER)
-        network.signal(OBSERVER, signal.SIGTERM, BUSY_S)
+        network.signal(OBSERVER, signal.SIGTERM, TIMEOUT_S)
         return
-    network.replace(OWN, earlier, BUSY_S)
+    network.replace(OWN, earlier, TIMEOUT_S)
     assert "can be paid again" in diagnose(network).message
     pay_file(network, "--batch", "june")
-    wait_until_pruned(network)
-    network.replace(OWN, CURRENT_PYTHON, BUSY_S)
-    wait_until(lambda: has_complete_ids(network, OWN, "june/INV-7"), "the gap stays", 2 * BUSY_S)
-    network.signal(OWN, signal.SIGTERM, BUSY_S)
+    prune_all_blocks(network, clock=None)
+    network.replace(OWN, CURRENT_PYTHON, TIMEOUT_S)
+    wait_until(lambda: has_complete_ids(network, OWN, "june/INV-7"), "the gap stays", 2 * TIMEOUT_S)
+    network.signal(OWN, signal.SIGTERM, TIMEOUT_S)
     config = network.node_folder(OWN) / "node.toml"
     assert network.say(earlier, "ledger", "verify", "--config", str(config))["sound"]

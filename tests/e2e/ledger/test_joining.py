@@ -12,8 +12,10 @@ from pathlib import Path
 import pytest
 
 from localnet.bulk_client import NodeClient, submit_until_final
-from localnet.network import OBSERVER, LocalNetwork, ScriptError, tail_log, tallystick_command
+from localnet.errors import ScriptError
+from localnet.network import OBSERVER, LocalNetwork, tail_log, tallystick_command
 from localnet.payers import PaymentClients
+from localnet.waiting import wait_until
 from tallystick.network.wire.transactions.codec import decode
 
 PAYMENTS = 600
@@ -45,15 +47,13 @@ def receipt_path(raw: bytes) -> str:
 def kill_during_join(network: LocalNetwork, after_s: float) -> None:
     join_dir = network.node_folder(OBSERVER) / "data" / "join"
     network.start(OBSERVER, "--join")
-    deadline = time.monotonic() + 120
-    while not (join_dir / "ledger").is_dir():
-        assert time.monotonic() < deadline, tail_log(network.running[OBSERVER].log)
-        time.sleep(0.01)
+    log = network.running[OBSERVER].log
+    wait_until((join_dir / "ledger").is_dir, lambda: tail_log(log), interval_s=0.01)
     time.sleep(after_s)
     network.kill(OBSERVER)
 
 
-@pytest.mark.timeout(180)
+@pytest.mark.allow_lag
 async def test_observer_resumes_snapshot_join_after_kill(
     banks: LocalNetwork,
 ) -> None:

@@ -10,7 +10,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from localnet.network import ScriptError
+from localnet.errors import ScriptError
+from localnet.waiting import TIMEOUT_S
 from servers.nginx import prepare, start_or_reload
 from servers.server_folder import ServerDirectory
 from tallystick.testing import free_base_port
@@ -45,7 +46,7 @@ def run_nginx(folder: Path, server_folder: Path) -> Iterator[str]:
 
 def fetch_status_and_headers(address: str, path: str) -> tuple[int, str, str]:
     parts = urlsplit(address)
-    connection = http.client.HTTPConnection(parts.hostname or "", parts.port, timeout=60)
+    connection = http.client.HTTPConnection(parts.hostname or "", parts.port, timeout=TIMEOUT_S)
     connection.request("GET", path)
     response = connection.getresponse()
     response.read()

@@ -11,18 +11,17 @@ from pathlib import Path
 import pytest
 
 from localnet.network import LocalNetwork, tallystick_command
+from localnet.waiting import TIMEOUT_S
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.core.outcomes import Rejected, Settled
 from tests.e2e.commands import run_verify_command
 from tests.e2e.wallets import open_wallet
+from tests.virtual_clock import LIFETIME_S, WINDOW_S, VirtualClock
 
 
 @pytest.fixture
-def network(tmp_path: Path) -> Iterator[LocalNetwork]:
-    """A network with short expiry windows, so that proofs arrive quickly even with generous
-    deadlines.
-    """
-    local_network = LocalNetwork.init(tmp_path / "network", window_s=5)
+def network(tmp_path: Path, clock: VirtualClock) -> Iterator[LocalNetwork]:
+    local_network = LocalNetwork.init(tmp_path / "network", window_s=WINDOW_S)
     try:
         local_network.start_all()
         yield local_network
@@ -30,8 +29,9 @@ def network(tmp_path: Path) -> Iterator[LocalNetwork]:
         local_network.stop()
 
 
-@pytest.mark.timeout(300)
-async def test_lost_payment_gets_non_inclusion_proof(network: LocalNetwork, tmp_path: Path) -> None:
+async def test_lost_payment_gets_non_inclusion_proof(
+    network: LocalNetwork, tmp_path: Path, clock: VirtualClock
+) -> None:
     """Another payment from the same account was ordered in the same window, and is the neighbour in
     the proof.
     """
@@ -46,7 +46,7 @@ async def test_lost_payment_gets_non_inclusion_proof(network: LocalNetwork, tmp_
                     asset="USD",
                     id=tx_builder.parse_id(name),
                     now_ms=time.time_ns() // 1_000_000,
-                    valid_for_ms=15_000,
+                    valid_for_ms=LIFETIME_S * 1_000,
                     settle_by_ms=0,
                     payload_root=bytes(32),
                 )
@@ -54,6 +54,7 @@ async def test_lost_payment_gets_non_inclusion_proof(network: LocalNetwork, tmp_
             for name in ("LOST-1", "SENT-1")
         )
         assert isinstance(await bank.send(ordered), Settled | Rejected)
+        clock.advance(LIFETIME_S + WINDOW_S)
         lost_reference, out, journal = (
             lost.reference,
             tmp_path / "absent.json",
@@ -71,7 +72,7 @@ async def test_lost_payment_gets_non_inclusion_proof(network: LocalNetwork, tmp_
             "--out",
             str(out),
             "--timeout",
-            "100",
+            str(TIMEOUT_S),
             "--network",
             str(network.folder),
             "--as",
@@ -83,7 +84,10 @@ async def test_lost_payment_gets_non_inclusion_proof(network: LocalNetwork, tmp_
         assert result.returncode == 0, result.stdout + result.stderr
         ordered_reference = ordered.reference
         outcome = await bank.resolve(
-            ordered_reference.account, ordered_reference.id, transaction=ordered, timeout_s=60
+            ordered_reference.account,
+            ordered_reference.id,
+            transaction=ordered,
+            timeout_s=TIMEOUT_S,
         )
         assert isinstance(outcome, Settled | Rejected)
     document = out.read_bytes()

@@ -1,6 +1,6 @@
 """Pending payments survive pruning, backup, restore, repair and joining, with real processes.
 
-Ids are reserved for only seconds here, so every retry comes after the ledger's own id has expired.
+The test advances the clock, so every retry comes after the ledger's own id has expired.
 """
 
 import asyncio
@@ -18,7 +18,8 @@ from typing import Any
 
 import pytest
 
-from localnet.network import BOOKS, OBSERVER, LocalNetwork, tallystick_command, wait_until
+from localnet.network import BOOKS, OBSERVER, LocalNetwork, tallystick_command
+from localnet.waiting import TIMEOUT_S
 from tallystick import (
     BusinessDay,
     Deal,
@@ -31,22 +32,20 @@ from tallystick import (
 )
 from tallystick.errors import OutcomeUnknown
 from tallystick.network.wire.transactions.queues import date_to_number
+from tests.e2e.ledger.pruning import init_pruning_network, prune_all_blocks
+from tests.virtual_clock import VirtualClock
 
-VALIDITY_S, WINDOW_S = 12, 2
 LATER = datetime.now(UTC) + timedelta(hours=5)
 BANKS = "central-bank", "bank-a", "bank-b", "bank-c"
 CUSTOMER_KEY = LocalSigner.generate()
 
 
 @pytest.fixture
-def network(tmp_path: Path) -> Iterator[LocalNetwork]:
+def network(tmp_path: Path, clock: VirtualClock) -> Iterator[LocalNetwork]:
     """Four validators that prune as early as possible, and a books service."""
-    local_network = LocalNetwork.init(
-        tmp_path / "network", window_s=WINDOW_S, validity_s=VALIDITY_S
-    )
-    local_network.enable_pruning()
+    local_network = init_pruning_network(tmp_path / "network")
     try:
-        local_network.start(BOOKS)  # first, because it needs blocks that are soon pruned
+        local_network.start(BOOKS)
         local_network.start_all(observer=False)
         local_network.wait_ready(BOOKS)
         yield local_network
@@ -120,17 +119,6 @@ def run_ledger_command(network: LocalNetwork, name: str, *args: str) -> Any:
     return json.loads(completed.stdout)
 
 
-def wait_pruned(network: LocalNetwork) -> None:
-    """Wait until every validator has pruned all blocks that exist now."""
-    height = max(status["height"] for status in network.fetch_statuses())
-
-    def is_pruned() -> bool:
-        time.sleep(1)
-        return min(status["first"] for status in network.fetch_statuses()) > height
-
-    wait_until(is_pruned, "the validators did not prune", 150)
-
-
 def restore_and_repair(network: LocalNetwork) -> None:
     """Restore a validator's backup to the observer, and rebuild that validator's ledger."""
     backup, token = str(network.folder / "backup"), str(network.folder / "tokens/operator.jwt")
@@ -181,14 +169,17 @@ async def fund_and_configure(parties: Parties) -> None:
 
 
 @pytest.mark.timeout(600)
-async def test_pending_payments_survive_recovery_and_are_paid_once(network: LocalNetwork) -> None:
+async def test_pending_payments_survive_recovery_and_are_paid_once(
+    network: LocalNetwork, clock: VirtualClock
+) -> None:
     async with open_wallets(network, None) as parties:
         await fund_and_configure(parties)
         customer, initial = parties.customer.account, await parties.send_pending()
     assert all(isinstance(outcome, Interim) for outcome in initial), initial
     digests = [outcome.reference.digest for outcome in initial]
 
-    for step in (wait_pruned, restore_and_repair, rejoin_observer):
+    await asyncio.to_thread(prune_all_blocks, network, clock)
+    for step in (restore_and_repair, rejoin_observer):
         await asyncio.to_thread(step, network)
     async with open_wallets(network, customer, books=False) as parties:
         # Without a receipt for the pruned block, the wallet must not report a failure or pay.
@@ -205,11 +196,11 @@ async def test_pending_payments_survive_recovery_and_are_paid_once(network: Loca
         for wallet, outcome in zip(
             (parties.customer, parties.bank_a, parties.bank_a, parties.bank_c), initial, strict=True
         ):
-            assert await wallet.wait_for_outcome(outcome, timeout_s=20)
+            assert await wallet.wait_for_outcome(outcome, timeout_s=TIMEOUT_S)
 
     for is_pruned in (False, True):
         if is_pruned:
-            await asyncio.to_thread(wait_pruned, network)
+            await asyncio.to_thread(prune_all_blocks, network, clock)
         async with open_wallets(network, customer) as parties:
             repeated = await parties.send_pending()
             assert [outcome.reference.digest for outcome in repeated] == digests

@@ -1,8 +1,7 @@
 """A node prunes automatically, suffers corruption in the middle of its database, and recovers every
 block.
 
-The test uses real processes. Payments are valid for only seconds, so blocks are pruned during the
-test.
+The test uses real processes, and advances their clock until blocks are old enough to prune.
 """
 
 import asyncio
@@ -11,7 +10,6 @@ import os
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -21,23 +19,27 @@ import pytest
 from localnet.bulk_client import NodeClient, submit_until_final
 from localnet.network import OBSERVER, LocalNetwork, tallystick_command
 from localnet.payers import PaymentClients
+from localnet.waiting import wait_until_async
 from tallystick.node.config import load_config
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.pruning_boundary import first_stored_height
 from tallystick.node.maintenance.ledger_source import load_node_keys
 from tallystick.node.maintenance.prune.block_completion import LocalBlocks
 from tallystick.node.storage.store_factory import open_store
+from tests.replication import wait_until_replicated
+from tests.virtual_clock import LIFETIME_S, RETENTION_S, WINDOW_S, VirtualClock
 
 BANK = "bank-a"
-VALIDITY_S, WINDOW_S = 12, 3
 
 
 @pytest.fixture(scope="module")
-def pruning_network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNetwork]:
+def pruning_network(
+    tmp_path_factory: pytest.TempPathFactory, clock: VirtualClock
+) -> Iterator[LocalNetwork]:
     """Four validators and an observer. Two validators and the observer keep an archive."""
     folder: Path = tmp_path_factory.mktemp("e2e") / "network"
     port = int(os.environ.get("TALLYSTICK_TEST_PORT", "0")) or None
-    network = LocalNetwork.init(folder, base_port=port, window_s=WINDOW_S, validity_s=VALIDITY_S)
+    network = LocalNetwork.init(folder, base_port=port, window_s=WINDOW_S, validity_s=LIFETIME_S)
     for name in (BANK, network.members[1], OBSERVER):
         config = network.node_folder(name) / "node.toml"
         storage_section = '[storage]\narchive = "archive"\nkeep_days = 0\n'
@@ -67,21 +69,17 @@ async def send_payments(workload: PaymentClients, network: LocalNetwork, count: 
             await submit_until_final(client, [workload.payment(bank) for _ in range(5)])
 
 
-async def pay_until_pruned(workload: PaymentClients, network: LocalNetwork, name: str) -> int:
-    """Pay until the node has pruned more blocks, and return the height of its first remaining
-    block.
-    """
-    initial_first = network.fetch_metrics(name)["tallystick_first_height"]
-    deadline = time.monotonic() + 150
-    while (
-        first_height := (await asyncio.to_thread(network.fetch_metrics, name))[
-            "tallystick_first_height"
-        ]
-    ) == initial_first:
-        assert time.monotonic() < deadline, "nothing was pruned"
-        await send_payments(workload, network, 4)
-        await asyncio.sleep(1)  # blocks are pruned by age, so more payments would not help
-    return int(first_height)
+async def pay_and_prune(workload: PaymentClients, clock: VirtualClock, name: str) -> int:
+    """Let a node prune new payments and store later ones. Return its first remaining height."""
+    network = workload.network
+    await send_payments(workload, network, 4)
+    wait_until_replicated()
+    height = network.status(name)["height"]
+    clock.advance(RETENTION_S)
+    await wait_until_async(lambda: network.status(name)["first"] > height, "nothing was pruned")
+    await send_payments(workload, network, 4)
+    wait_until_replicated()
+    return network.status(name)["first"]
 
 
 def corrupt_ledger(network: LocalNetwork, name: str) -> tuple[int, int]:
@@ -110,11 +108,11 @@ def corrupt_ledger(network: LocalNetwork, name: str) -> tuple[int, int]:
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", [BANK, OBSERVER])
 async def test_repair_recovers_all_blocks_of_pruned_node(
-    pruning_network: LocalNetwork, name: str
+    pruning_network: LocalNetwork, clock: VirtualClock, name: str
 ) -> None:
     workload = PaymentClients(pruning_network)
     await workload.open()
-    await pay_until_pruned(workload, pruning_network, name)
+    await pay_and_prune(workload, clock, name)
     await asyncio.to_thread(pruning_network.signal, name, signal.SIGTERM)
     first_height, middle_height = corrupt_ledger(pruning_network, name)
     damage_report = run_ledger_command(pruning_network, name, "verify", code=3)
@@ -138,7 +136,7 @@ async def test_repair_recovers_all_blocks_of_pruned_node(
 
     await asyncio.to_thread(pruning_network.start, name)
     await asyncio.to_thread(pruning_network.wait_ready, name)
-    assert await pay_until_pruned(workload, pruning_network, name) > first_height
+    assert await pay_and_prune(workload, clock, name) > first_height
     await asyncio.to_thread(pruning_network.signal, name, signal.SIGTERM)
     archive = str(pruning_network.node_folder(name) / "archive")
     restored = run_ledger_command(pruning_network, name, "prune", "--archive", archive, "--restore")
@@ -152,15 +150,17 @@ async def test_repair_recovers_all_blocks_of_pruned_node(
 
 
 @pytest.mark.timeout(600)
-async def test_rejoined_node_continues_its_archive(pruning_network: LocalNetwork) -> None:
+async def test_rejoined_node_continues_its_archive(
+    pruning_network: LocalNetwork, clock: VirtualClock
+) -> None:
     workload = PaymentClients(pruning_network)
     await workload.open()
-    await pay_until_pruned(workload, pruning_network, OBSERVER)
+    await pay_and_prune(workload, clock, OBSERVER)
     await asyncio.to_thread(pruning_network.signal, OBSERVER, signal.SIGTERM)
     shutil.rmtree(pruning_network.node_folder(OBSERVER) / "data")
     await asyncio.to_thread(pruning_network.start, OBSERVER, "--join")
     await asyncio.to_thread(pruning_network.wait_ready, OBSERVER)
-    await pay_until_pruned(workload, pruning_network, OBSERVER)
+    await pay_and_prune(workload, clock, OBSERVER)
     await asyncio.to_thread(pruning_network.signal, OBSERVER, signal.SIGTERM)
     archive = str(pruning_network.node_folder(OBSERVER) / "archive")
     restored = run_ledger_command(

@@ -9,6 +9,7 @@ import subprocess
 from demos.plaintext_search import find_plaintext_values
 from localnet.bulk_client import load_root_signer
 from localnet.network import LocalNetwork, tallystick_command
+from localnet.waiting import TIMEOUT_S
 from tallystick.node.storage.key_sources import create_key_file
 from tallystick.node.storage.keyring import read_keyring_header
 from tallystick.wallet.client import Wallet
@@ -108,7 +109,7 @@ async def test_disk_stays_encrypted_during_key_rotation_under_load(
         capture_output=True,
         text=True,
         check=False,
-        timeout=30,
+        timeout=TIMEOUT_S,
     )
     assert failed_start.returncode == 1
     assert "checkpoint.key is encrypted with the storage key with the id" in failed_start.stderr

@@ -19,6 +19,7 @@ import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 from typer.testing import CliRunner
 
+from localnet.waiting import TIMEOUT_S
 from tallystick import ApprovalPending, BlockingWallet, LocalSigner
 from tallystick.cli.wallet_support.output import exit_code_for_error
 from tallystick.deploy.credentials.tokens import issue_token, load_issuer
@@ -374,9 +375,11 @@ def test_keystore_signs_in_the_browser_and_is_never_uploaded(
             (json.dumps(document).encode(), "another", "the password is wrong"),
         ):
             sign(content, typed_password)
-            expect(tab.locator("#said")).to_contain_text(message, timeout=60_000)
+            expect(tab.locator("#said")).to_contain_text(message, timeout=TIMEOUT_S * 1_000)
         sign(json.dumps(document).encode("utf-16"), unicodedata.normalize("NFD", password))
-        expect(tab.locator("main")).to_contain_text("It settled in block", timeout=60_000)
+        expect(tab.locator("main")).to_contain_text(
+            "It settled in block", timeout=TIMEOUT_S * 1_000
+        )
         browser.close()
     assert treasury.balance_minor() == before_minor - 12_000
     (form,) = [text.rpartition(" ")[2] for text in requests if "signature=" in text]

@@ -16,6 +16,7 @@ import pytest
 from msgspec import structs
 from typer.testing import CliRunner
 
+from localnet.waiting import TIMEOUT_S
 from tallystick import (
     Deal,
     Expired,
@@ -43,6 +44,7 @@ from tallystick.wallet.history.entries import LineAnswer
 from tallystick.wallet.history.receipt_checks import verify_history_line
 from tallystick.wallet.submission.used_ids import NoOutcome, Word
 from tests.networks import run_network
+from tests.virtual_clock import LIFETIME_S, VirtualClock
 
 GUIDES = Path(__file__).resolve().parents[3] / "docs/guides"
 HIGH_LIMITS = {"one_payment": "9000000.00", "in_24_hours": "90000000.00"}
@@ -98,7 +100,7 @@ class Customer:
 
 
 @pytest.fixture(scope="module")
-def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+def net(tmp_path_factory: pytest.TempPathFactory, clock: VirtualClock) -> Iterator[RunningNetwork]:
     folder = tmp_path_factory.mktemp("instructions") / "net"
     with run_network(folder, members=1, parameters=Parameters(window_ms=1_000)) as network:
         with network.blocking_wallet("central-bank") as governor:
@@ -154,7 +156,7 @@ async def test_marketplace_example_captures_partially_and_pays_out(
         assert reason_code(second_capture) == "ALREADY_CAPTURED"
         assert "refund" in second_capture.advice
 
-        paid = await payer.wait_for_outcome(held, timeout_s=20)
+        paid = await payer.wait_for_outcome(held, timeout_s=TIMEOUT_S)
         assert paid.amount == 95
         assert await payer.pay_request(request_text) == paid
         assert verify_receipt(paid.receipt, net.file.genesis, request=request_text)
@@ -182,7 +184,9 @@ async def test_marketplace_example_captures_partially_and_pays_out(
         assert (await market.request_status(request_text)).state == "refunded"
 
 
-async def test_authorization_can_be_voided_frozen_or_expire(net: RunningNetwork) -> None:
+async def test_authorization_can_be_voided_frozen_or_expire(
+    net: RunningNetwork, clock: VirtualClock
+) -> None:
     alice, shop = Customer.new(net, "bank-a", "100.00"), Customer.new(net, "bank-b")
     async with (
         alice.open_wallet() as payer,
@@ -190,7 +194,7 @@ async def test_authorization_can_be_voided_frozen_or_expire(net: RunningNetwork)
         net.wallet("bank-a") as bank,
     ):
         expiring_authorization = await payer.authorize(
-            shop.account, "5.00", "USD", until=timedelta(seconds=4)
+            shop.account, "5.00", "USD", until=timedelta(seconds=LIFETIME_S)
         )
         request = market.request("20.00", "USD", "o-2", capture="manual", badge=shop.issue_badge())
         first_authorization = await payer.pay_request(request)
@@ -228,8 +232,9 @@ async def test_authorization_can_be_voided_frozen_or_expire(net: RunningNetwork)
         first, second = await market.capture(held), await market.capture(held)
         assert (first, first.settled_before, second.settled_before) == (second, False, True)
 
+        clock.advance(LIFETIME_S)
         assert (
-            reason_code(await payer.wait_for_outcome(expiring_authorization, timeout_s=60))
+            reason_code(await payer.wait_for_outcome(expiring_authorization, timeout_s=TIMEOUT_S))
             == "AUTHORIZATION_EXPIRED"
         )
         assert reason_code(await market.capture(expiring_authorization)) == "AUTHORIZATION_EXPIRED"
@@ -303,7 +308,7 @@ async def test_multi_day_holds_can_be_released_denied_or_cancelled(net: RunningN
         assert await bank.release(held_payments[0].digest)
         assert await bank.deny(held_payments[1])
         assert await payer.cancel(third)
-        assert reason_code(await payer.wait_for_outcome(split, timeout_s=20)) == "DENIED"
+        assert reason_code(await payer.wait_for_outcome(split, timeout_s=TIMEOUT_S)) == "DENIED"
         assert (await payer.pay(first_payee, "600.00", "USD", id="rent")).settled_before
         assert await get_funds(payer) == ("2400.00", "0.00")
         assert sum(entry.moved for entry in await payer.history(receipts=True)) == 2400
@@ -364,7 +369,7 @@ async def test_deal_settles_once_and_reports_failure_reasons(net: RunningNetwork
         assert await bank.lift(party_a.account, RestrictionFlag.NO_DEBITS)
 
         assert isinstance(await guide["confirm"](buyer, deal, text), Settled)
-        assert await seller.wait_for_outcome(side, timeout_s=20)
+        assert await seller.wait_for_outcome(side, timeout_s=TIMEOUT_S)
         later_deal = Deal(deal.name, deal.legs, until + timedelta(days=3))
         with pytest.raises(NotSent, match=r"DEAL_SETTLED.*the deadline is"):
             await seller.commit(later_deal)

@@ -22,7 +22,7 @@ CODE_BLOCK = re.compile(r"^```(csv|console) ?(\S*)\n(.*?)^```$", re.DOTALL | re.
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with run_network(tmp_path_factory.mktemp("payees") / "net") as running:
+    with run_network(tmp_path_factory.mktemp("payees") / "net", members=1) as running:
         running.start_books()
         running.fund(running.account("bank-a"), "10000.00", "USD")
         yield running

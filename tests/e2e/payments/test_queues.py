@@ -8,6 +8,7 @@ import re
 import shlex
 import time
 from collections.abc import Iterator
+from contextlib import chdir
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 from string import Template
@@ -16,8 +17,10 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
+from localnet.waiting import TIMEOUT_S
 from tallystick import BusinessDay, Expired, Interim, LocalSigner, Rejected, Settled, Wallet
 from tallystick.__main__ import app
+from tallystick.common.clock import unix_ms
 from tallystick.errors import Denied, NotSent
 from tallystick.network.proofs.payment_details import to_payment_id
 from tallystick.network.wire.transactions.queues import date_to_number
@@ -25,12 +28,13 @@ from tallystick.testing import RunningNetwork
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.history.business_closes import fetch_early_closes
 from tests.networks import run_network
+from tests.virtual_clock import LIFETIME_S, VirtualClock
 
 GUIDE = (Path(__file__).resolve().parents[3] / "docs/guides/manage-liquidity.md").read_text("utf-8")
 
 
 @pytest.fixture(scope="module")
-def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+def net(tmp_path_factory: pytest.TempPathFactory, clock: VirtualClock) -> Iterator[RunningNetwork]:
     with run_network(tmp_path_factory.mktemp("queues") / "net", members=1) as running:
         running.start_books()
         yield running
@@ -123,11 +127,13 @@ def test_liquidity_guide_commands_work(
     assert ("No funds are reserved" in queued, "finally" in netted) == (True, True)
 
 
-async def test_queue_management_is_idempotent_and_history_verifies(net: RunningNetwork) -> None:
+async def test_queue_management_is_idempotent_and_history_verifies(
+    net: RunningNetwork, clock: VirtualClock
+) -> None:
     guide: dict[str, Any] = {}
     exec(re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)[0], guide)
     async with net.wallet("bank-c") as bank_c, net.wallet("bank-d") as bank_d:
-        soon = datetime.now(UTC) + timedelta(seconds=3)
+        soon = datetime.fromtimestamp(time.time() + LIFETIME_S, UTC)
         short_lived = await bank_c.queue_payment(
             bank_d.account, "9", "USD", latest=soon, id="brief"
         )
@@ -140,7 +146,8 @@ async def test_queue_management_is_idempotent_and_history_verifies(net: RunningN
             await bank_c.queue_payment(bank_d.account, "1", "USD", id="q1", priority="urgent")
             == sent[0]
         )
-        expired = await bank_c.wait_for_outcome(short_lived, timeout_s=30)
+        clock.advance(LIFETIME_S)
+        expired = await bank_c.wait_for_outcome(short_lived, timeout_s=TIMEOUT_S)
         assert get_reason_code(expired) == "NOT_FUNDED"
         assert (
             await bank_c.queue_payment(bank_d.account, "9", "USD", latest=soon, id="brief")
@@ -200,7 +207,7 @@ async def test_late_payment_and_calendar_conflict_give_clear_errors(net: Running
 
 
 async def test_day_close_rejects_queued_payment_and_ends_period(
-    net: RunningNetwork,
+    net: RunningNetwork, clock: VirtualClock
 ) -> None:
     policy = {
         "asset": [{"code": "CHF", "issuer": "central-bank", "supply_cap": "100.00"}],
@@ -209,83 +216,86 @@ async def test_day_close_rejects_queued_payment_and_ends_period(
     async with net.wallet("central-bank") as issuer:
         assert await issuer.change(policy)
         assert await issuer.issue(issuer.account, "5", "CHF")
-        now = datetime.now(UTC)
-        day = BusinessDay(
-            date_to_number(now.date()), 1, *[round(now.timestamp() * 1_000) + 6_000] * 3
-        )
+        close_ms = unix_ms() + LIFETIME_S * 1_000
+        close_date = datetime.fromtimestamp(close_ms / 1_000, UTC).date()
+        day = BusinessDay(date_to_number(close_date), 1, close_ms, close_ms, close_ms)
         assert await issuer.set_calendar(await issuer.plan_calendar("CHF", [day]))
         unfunded = await issuer.queue_payment(net.account("bank-a"), "6", "CHF")
+        clock.advance_to(close_ms)
         assert (
-            get_reason_code(await issuer.wait_for_outcome(unfunded, timeout_s=30))
+            get_reason_code(await issuer.wait_for_outcome(unfunded, timeout_s=TIMEOUT_S))
             == "UNSETTLED_AT_CLOSE"
         )
-        closes = await fetch_early_closes(issuer.reader, ("CHF", "EUR"), str(now.date()), "UTC")
+        closes = await fetch_early_closes(issuer.reader, ("CHF", "EUR"), str(close_date), "UTC")
         assert closes["CHF"] == day.close_ms
 
 
-@pytest.mark.parametrize("base", ["INV-7", to_payment_id("INV-7").hex()], ids=["reference", "hex"])
-def test_payment_file_recognizes_a_retry_that_was_queued(tmp_path, monkeypatch, base) -> None:
+@pytest.fixture(scope="module")
+def network(
+    tmp_path_factory: pytest.TempPathFactory, clock: VirtualClock
+) -> Iterator[RunningNetwork]:
+    """A network without calendars, on which each test pays from another bank's empty account."""
+    folder = tmp_path_factory.mktemp("files") / "net"
+    with run_network(folder, members=1) as running, chdir(folder):
+        running.start_books()
+        yield running
+
+
+@pytest.mark.parametrize(
+    ("payer", "base"),
+    [("bank-c", "INV-7"), ("bank-d", to_payment_id("INV-7").hex())],
+    ids=["reference", "hex"],
+)
+def test_payment_file_recognizes_a_retry_that_was_queued(network, payer, base) -> None:
     retry_id = f"{base}/again-1"
-    with run_network(tmp_path / "net", members=1) as network:
-        network.start_books()
-        monkeypatch.chdir(network.folder)
-        payee, file = network.account("bank-b").hex(), Path("payments.csv")
-        file.write_text(f"id,creditor,amount,asset\nINV-7,{payee},5.00,USD\n")
-        pay_file = f"pay --file {file} --as bank-a"
-        assert "INSUFFICIENT_FUNDS" in run_cli(pay_file, 1)
-        run_cli(f"queue pay {payee} 5.00 USD --id {retry_id} --as bank-a", 3)
-        with network.blocking_wallet("bank-a") as bank:
-            deadline = time.monotonic() + 60
-            while len(bank.history()) < 2 and time.monotonic() < deadline:
-                time.sleep(0.05)
-            assert bank.history()[0].reference == retry_id
-        assert "queued" in run_cli(f"{pay_file} --pay-rejected", 3)
+    payee, file = network.account("bank-b").hex(), Path(f"{payer}.csv")
+    file.write_text(f"id,creditor,amount,asset\nINV-7,{payee},5.00,USD\n")
+    pay_file = f"pay --file {file} --as {payer}"
+    assert "INSUFFICIENT_FUNDS" in run_cli(pay_file, 1)
+    run_cli(f"queue pay {payee} 5.00 USD --id {retry_id} --as {payer}", 3)
+    with network.blocking_wallet(payer) as bank:
+        assert bank.history()[0].reference == retry_id
+    assert "queued" in run_cli(f"{pay_file} --pay-rejected", 3)
 
-        network.fund(network.account("bank-a"), "20.00", "USD")
-        run_cli(f"queue wait {retry_id} --as bank-a")
+    network.fund(network.account(payer), "20.00", "USD")
+    run_cli(f"queue wait {retry_id} --as {payer}")
+    for options in ("", "--pay-rejected"):
+        assert "already paid" in run_cli(f"{pay_file} {options}")
+    file.write_text(file.read_text().replace("5.00", "6.00"))
+    assert "would pay this line in addition" in run_cli(f"{pay_file} --pay-rejected", 2)
+    assert "15.00" in run_cli(f"account balance --as {payer}")
+
+
+def test_payment_file_links_a_retry_only_to_its_own_rejection(network) -> None:
+    payee = network.account("bank-b").hex()
+    network.fund(network.account("bank-a"), "5.00", "USD")
+    with network.blocking_wallet("bank-a") as bank:
+        assert bank.pay(payee, "5.00", "USD", id="RENT/again-1")  # last month's retry
+        for reference in ("RENT", "INV-7"):
+            assert not bank.pay(payee, "5.00", "USD", id=to_payment_id(reference))
+            line = f"{reference},{payee},5.00,USD"
+            Path(f"{reference}.csv").write_text(f"id,creditor,amount,asset\n{line}\n")
+        network.fund(bank.account, "20.00", "USD")
+
+        assert "INSUFFICIENT_FUNDS" in run_cli("pay --file RENT.csv --as bank-a", 1)
+        refusal = run_cli("pay --file RENT.csv --as bank-a --pay-rejected", 2)
+        assert "before this line was rejected" in refusal
+
+        # The payment's page finds the retry only through the original's reference.
+        run_cli("pay --file INV-7.csv --as bank-a --pay-rejected")
+        assert {"INV-7", "INV-7/again-1"} <= {entry.reference for entry in bank.history()}
+
+        # A duplicate of the rejected id must not make the retry look like last month's.
+        duplicate = tx_builder.transfer(
+            bank.wallet.terms,
+            account=bank.account,
+            creditor=network.account("bank-b"),
+            amount="6.00",
+            asset="USD",
+            id=to_payment_id("INV-7"),
+            now_ms=bank.wallet.now_ms(),
+        )
+        assert get_reason_code(bank.send(bank.wallet.sign(duplicate))) == "ID_TAKEN"
         for options in ("", "--pay-rejected"):
-            assert "already paid" in run_cli(f"{pay_file} {options}")
-        file.write_text(file.read_text().replace("5.00", "6.00"))
-        assert "would pay this line in addition" in run_cli(f"{pay_file} --pay-rejected", 2)
-        assert "15.00" in run_cli("account balance --as bank-a")
-
-
-def test_payment_file_links_a_retry_only_to_its_own_rejection(tmp_path, monkeypatch) -> None:
-    with run_network(tmp_path / "net", members=1) as network:
-        network.start_books()
-        monkeypatch.chdir(network.folder)
-        payee = network.account("bank-b").hex()
-        network.fund(network.account("bank-a"), "5.00", "USD")
-        with network.blocking_wallet("bank-a") as bank:
-            assert bank.pay(payee, "5.00", "USD", id="RENT/again-1")  # last month's retry
-            for reference in ("RENT", "INV-7"):
-                assert not bank.pay(payee, "5.00", "USD", id=to_payment_id(reference))
-                line = f"{reference},{payee},5.00,USD"
-                Path(f"{reference}.csv").write_text(f"id,creditor,amount,asset\n{line}\n")
-            network.fund(bank.account, "20.00", "USD")
-
-            assert "INSUFFICIENT_FUNDS" in run_cli("pay --file RENT.csv --as bank-a", 1)
-            refusal = run_cli("pay --file RENT.csv --as bank-a --pay-rejected", 2)
-            assert "before this line was rejected" in refusal
-
-            # The payment's page finds the retry only through the original's reference.
-            run_cli("pay --file INV-7.csv --as bank-a --pay-rejected")
-            deadline = time.monotonic() + 60
-            while len(bank.history()) < 6 and time.monotonic() < deadline:
-                time.sleep(0.05)
-            assert {"INV-7", "INV-7/again-1"} <= {entry.reference for entry in bank.history()}
-
-            # A duplicate of the rejected id must not make the retry look like last month's.
-            duplicate = tx_builder.transfer(
-                bank.wallet.terms,
-                account=bank.account,
-                creditor=network.account("bank-b"),
-                amount="6.00",
-                asset="USD",
-                id=to_payment_id("INV-7"),
-                now_ms=bank.wallet.now_ms(),
-            )
-            assert get_reason_code(bank.send(bank.wallet.sign(duplicate))) == "ID_TAKEN"
-            for options in ("", "--pay-rejected"):
-                assert "already paid" in run_cli(f"pay --file INV-7.csv --as bank-a {options}")
-            assert bank.balance(confirmed=True).minor["USD"] == 15_00
+            assert "already paid" in run_cli(f"pay --file INV-7.csv --as bank-a {options}")
+        assert bank.balance(confirmed=True).minor["USD"] == 15_00

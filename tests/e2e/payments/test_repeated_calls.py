@@ -19,6 +19,7 @@ from operator import methodcaller
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S
 from tallystick import Deal, LocalSigner, Outcome, RestrictionFlag, Wallet
 from tallystick.common.clock import unix_ms
 from tallystick.testing import RunningNetwork
@@ -269,7 +270,7 @@ async def test_repeated_call_signs_nothing_and_returns_the_current_outcome(
 ) -> None:
     # If an optional lookup times out, the wallet signs and leaves deduplication to the ledger.
     for timeout in OPTIONAL_LOOKUP_TIMEOUTS:
-        monkeypatch.setattr(f"tallystick.wallet.{timeout}", 60.0)
+        monkeypatch.setattr(f"tallystick.wallet.{timeout}", TIMEOUT_S)
     rng = random.Random(SEED)
     async with AsyncExitStack() as stack:
         actors = await open_actors(net, stack)

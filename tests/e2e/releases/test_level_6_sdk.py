@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from localnet.releases import find_release_unavailable_reason, unpack_previous_release
+from localnet.waiting import TIMEOUT_S
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.receipts import Cause, Outcome, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
@@ -86,7 +87,7 @@ def test_level_6_sdk_tolerates_all_later_additions(tmp_path: Path) -> None:
             input=json.dumps(task),
             capture_output=True,
             text=True,
-            timeout=300,
+            timeout=3 * TIMEOUT_S,
             check=False,
         )
         with network.blocking_wallet("bank-a") as bank:

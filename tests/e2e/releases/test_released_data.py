@@ -14,13 +14,8 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from localnet.network import (
-    BOOKS,
-    LocalNetwork,
-    find_free_ports,
-    tallystick_command,
-    wait_until,
-)
+from localnet.network import BOOKS, LocalNetwork, find_free_ports, tallystick_command
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.__main__ import app
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
@@ -28,10 +23,18 @@ from tests.selection import mark_long_after
 
 RELEASED = Path(__file__).resolve().parents[4] / "shared" / "released"
 ARCHIVES = (
-    *("38c6d2d/level-8", "3f85328/level-7", "3f85328/recovered", "9d94f64/level-6"),
-    *("72ae21c/level-3", "96f61fa/pbft", "96f61fa/raft", "f95818e/pbft", "f95818e/raft"),
+    "c512541/level-9",
+    "38c6d2d/level-8",
+    "3f85328/level-7",
+    "3f85328/recovered",
+    "9d94f64/level-6",
+    "72ae21c/level-3",
+    "96f61fa/pbft",
+    "96f61fa/raft",
+    "f95818e/pbft",
+    "f95818e/raft",
 )
-"""The stored networks, by the commit of their release. The first three are from 0.4.0 and 0.3.0."""
+"""The stored networks, by the commit of their release. CI runs those of 0.5.0 and 0.4.0."""
 BANK_A, BANK_B = "parties/bank-a", "parties/bank-b"
 """The parties' folders in a founded network."""
 DEFAULT_TOKENS = {
@@ -40,7 +43,6 @@ DEFAULT_TOKENS = {
 } | {"tokens/books.jwt": ". --subject books --scope read:all"}
 """The arguments of `network token` by file, for the archives that do not list theirs."""
 PORT_COUNT = 20
-READY_TIMEOUT_S = 180
 
 
 def run(command: str, codes=(0,)) -> str:
@@ -73,6 +75,11 @@ class ArchivedNetwork(LocalNetwork):
         self.has_bank = Path(BANK_A, "bank.toml").exists()
         self.clients: dict[str, HttpsClient] = {}
 
+    def restore_pruned_blocks(self) -> None:
+        """Restore the blocks of a network's only node, so that its ledger can be re-executed."""
+        if len(self.nodes) == 1 and Path("archive").is_dir():
+            run(f"ledger prune --config {self.nodes[0]}/node.toml --archive archive --restore")
+
     def start_servers(self) -> None:
         """Start the nodes, and either the books service or all services of `bank setup`."""
         for name in self.nodes:
@@ -80,7 +87,7 @@ class ArchivedNetwork(LocalNetwork):
         if not self.has_bank and Path(books := self.expected.get("books", BOOKS)).is_dir():
             self.start_server(books)
         for name in self.running:
-            self.wait_ready(name, READY_TIMEOUT_S)
+            self.wait_ready(name)
         if self.has_bank:
             run(f"bank setup {BANK_A} --yes --no-root-keys")  # renews the services' tokens
             command = tallystick_command("bank", "run", BANK_A, "--no-node")
@@ -98,10 +105,13 @@ class ArchivedNetwork(LocalNetwork):
         token = issue_token(f"{site} --subject regulator --scope read:all")
         trust = pinned_tls_context(folder / settings["tls_certificate"])
         address = settings["api_host"], settings["api_port"]
-        self.clients[name] = HttpsClient(*address, trust, READY_TIMEOUT_S, token)
+        self.clients[name] = HttpsClient(*address, trust, TIMEOUT_S, token)
 
     def get(self, name: str, path: str, timeout_s: float = 0) -> tuple[int, bytes]:
         return self.clients[name].request("GET", path)
+
+    def list_replicas(self) -> list[str]:
+        return [name for name in self.clients if name in self.running]
 
     def fetch_statuses(self) -> list[dict]:
         return [self.status(name) for name in self.nodes]
@@ -119,9 +129,7 @@ class ArchivedNetwork(LocalNetwork):
         """Make a new payment that the archive expects to settle on any date."""
         if self.has_bank:
             send = f"iso send messages/new.xml --config {BANK_A}/iso/iso.toml"
-            wait_until(
-                lambda: "<TxSts>ACSC<" in run(send, (0, 3)), "still pending", READY_TIMEOUT_S
-            )
+            wait_until(lambda: "<TxSts>ACSC<" in run(send, (0, 3)), "still pending")
             return
         # The first steps at level 7 concern a suspended bank.
         steps = self.expected["payments"][1 if self.name == "level-7" else 0]
@@ -137,7 +145,6 @@ class ArchivedNetwork(LocalNetwork):
         wait_until(
             lambda: all(self.status(name)["height"] >= payment["height"] for name in self.running),
             "a server does not have the payment's block",
-            READY_TIMEOUT_S,
         )
 
 
@@ -159,7 +166,7 @@ def reassign_ports(folder: Path, old_base_port: int) -> None:
             path.write_text(re.sub(r"\b\d{5}\b", shift_port, path.read_text()))
 
 
-@pytest.fixture(params=mark_long_after(ARCHIVES, 3))
+@pytest.fixture(params=mark_long_after(ARCHIVES, 2))
 def network(request, tmp_path, monkeypatch) -> Iterator[ArchivedNetwork]:
     """The archived network with its servers running."""
     archive = RELEASED / f"{request.param}.tar.xz"
@@ -174,6 +181,7 @@ def network(request, tmp_path, monkeypatch) -> Iterator[ArchivedNetwork]:
         Path(file).write_text(issue_token(arguments))  # the archived ones expire
     archived = ArchivedNetwork(tmp_path, name, expected)
     try:
+        archived.restore_pruned_blocks()
         archived.start_servers()
         yield archived
     finally:
@@ -185,8 +193,8 @@ def test_archived_network_upgrades_to_latest_level(network: ArchivedNetwork) -> 
     network.raise_to_latest_level()
     assert {status["level"] for status in network.fetch_statuses()} == {NEWEST}
     network.settle_payment()
-    network.wait_for_same_state(network.nodes, READY_TIMEOUT_S)
+    network.wait_for_same_state(network.nodes)
     unpruned = "nodes/bank-c" if "nodes/bank-c" in network.nodes else network.nodes[0]
-    assert network.signal(unpruned, signal.SIGTERM, READY_TIMEOUT_S) == 0
+    assert network.signal(unpruned, signal.SIGTERM, TIMEOUT_S) == 0
     network.stop()
     run(f"ledger verify --config {unpruned}/node.toml --level execute")

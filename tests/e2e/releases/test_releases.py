@@ -16,8 +16,9 @@ from pathlib import Path
 
 import pytest
 
+from localnet.errors import ScriptError
 from localnet.load import BackgroundLoad
-from localnet.network import OBSERVER, ScriptError, wait_until
+from localnet.network import OBSERVER
 from localnet.releases import (
     AUDITOR,
     CURRENT_PYTHON,
@@ -25,13 +26,13 @@ from localnet.releases import (
     run_release_command,
     unpack_previous_release,
 )
+from localnet.waiting import TIMEOUT_S, wait_until
 from tests.selection import mark_long_after
 
 FIRST_GROUP, LAST_GROUP = ("bank-a", "bank-b"), ("bank-c", "bank-d")
 """The validators, in upgrade order."""
 EXIT_HALTED = 70
 """The exit code of a node that has halted and needs an operator."""
-READY_TIMEOUT_S = 180
 """Six processes start simultaneously, possibly on a busy machine."""
 STARTED_MESSAGE = " runs; clients at "
 """A node prints this once it handles signals. The previous release can be ready before that."""
@@ -57,7 +58,7 @@ def network(
         for name in names:
             mixed.start(name)
         for name in names:
-            mixed.wait_ready(name, READY_TIMEOUT_S)
+            mixed.wait_ready(name)
         yield mixed
     finally:
         mixed.stop()
@@ -75,12 +76,12 @@ class UpgradeScenario:
     def switch_release(self, name: str, python: str = CURRENT_PYTHON) -> None:
         """Restart a validator on another release, and assert that payments settle without it."""
         network, load = self.network, self.load
-        assert network.signal(name, signal.SIGTERM, READY_TIMEOUT_S) == 0
+        assert network.signal(name, signal.SIGTERM, TIMEOUT_S) == 0
         stopped_s = time.monotonic()
         wait_until(lambda: load.has_settled_since(stopped_s), f"nothing settles without {name}")
         network.python_by_node[name] = python
         network.start(name)
-        network.wait_ready(name, READY_TIMEOUT_S)
+        network.wait_ready(name)
         wait_until(load.confirm_settled, "no payment was accepted")
 
     @contextmanager
@@ -90,7 +91,7 @@ class UpgradeScenario:
         earlier_starts = log.read_text().count(STARTED_MESSAGE)
         self.network.start(name)
         yield
-        self.network.wait_ready(name, READY_TIMEOUT_S)
+        self.network.wait_ready(name)
         wait_until(
             lambda: log.read_text().count(STARTED_MESSAGE) > earlier_starts,
             f"{name} has not finished starting",
@@ -104,7 +105,7 @@ class UpgradeScenario:
         self.network.kill(leader)
         self.assert_cross_release_payments()
         self.network.start(leader)
-        self.network.wait_ready(leader, READY_TIMEOUT_S)
+        self.network.wait_ready(leader)
 
     def transfer_leadership(self, members: tuple[str, ...]) -> str:
         """Transfer leadership until one of `members` leads, and return its name.
@@ -112,12 +113,14 @@ class UpgradeScenario:
         Each transfer uses the CLI of the leader's own release. Raft transfers to the named
         validator; PBFT only to the next one in order.
         """
-        network, deadline = self.network, time.monotonic() + 2 * READY_TIMEOUT_S
+        network = self.network
         target_options = cycle(
             [*(("--to", str(network.entry(name)["node"])) for name in members), ()]
         )
-        while (leader := network.find_leader()) not in members:
-            assert time.monotonic() < deadline, f"{leader} leads, none of {members}"
+
+        def transfer_unless_leading() -> str | None:
+            if (leader := network.find_leader()) in members:
+                return leader
             config = str(network.node_folder(leader) / "node.toml")
             token = str(network.folder / "tokens" / "operator.jwt")
             args = (
@@ -130,18 +133,20 @@ class UpgradeScenario:
                 *next(target_options),
             )
             run_release_command(network.python_by_node[leader], *args, allowed_statuses=(0, 1))
-        return leader
+            return None
+
+        return wait_until(transfer_unless_leading, f"none of {members} leads", 3 * TIMEOUT_S)
 
     def join_observer(self, observer: str, python: str) -> None:
         """Join an observer that has no ledger from the validators' snapshot."""
         self.network.python_by_node[observer] = python
         log = self.network.start(observer, "--join").log
-        self.network.wait_ready(observer, READY_TIMEOUT_S)
+        self.network.wait_ready(observer)
         assert re.search(rf"(?m)^{observer} joined at height [1-9]", log.read_text())
 
     def clear_observer_data(self, observer: str) -> None:
         """Stop the observer and move its ledger aside."""
-        assert self.network.signal(observer, signal.SIGTERM, READY_TIMEOUT_S) == 0
+        assert self.network.signal(observer, signal.SIGTERM, TIMEOUT_S) == 0
         data = self.network.node_folder(observer) / "data"
         data.rename(data.with_name(f"data-{time.monotonic_ns()}"))
 
@@ -197,33 +202,30 @@ class UpgradeScenario:
             CURRENT_PYTHON, *level_args, "raise", "2", *governor_args, "--ready", "ready.json"
         )
         assert raised["outcome"] == "settled"
-        assert network.running.pop(downgraded).process.wait(READY_TIMEOUT_S) == EXIT_HALTED
+        assert network.running.pop(downgraded).process.wait(TIMEOUT_S) == EXIT_HALTED
         self.pay(CURRENT_PYTHON, "bank-c", "bank-a")
         log = network.running[AUDITOR].log
-        wait_until(
-            lambda: '"halted"' in log.read_text(), "the auditor has not halted", READY_TIMEOUT_S
-        )
+        wait_until(lambda: '"halted"' in log.read_text(), "the auditor has not halted")
         assert (
-            network.signal(AUDITOR, signal.SIGTERM, READY_TIMEOUT_S) == EXIT_HALTED
+            network.signal(AUDITOR, signal.SIGTERM, TIMEOUT_S) == EXIT_HALTED
         )  # it serves queries until it is stopped
         stopped = (downgraded, AUDITOR)
         for name in stopped:
             network.python_by_node[name] = CURRENT_PYTHON
             network.start(name)
         for name in stopped:
-            network.wait_ready(name, READY_TIMEOUT_S)
+            network.wait_ready(name)
         wait_until(  # a ready node may still lack the last few blocks
             lambda: {network.status(name)["level"] for name in network.running} == {2},
             "not every node has come to level 2",
-            READY_TIMEOUT_S,
         )
 
     def assert_downgrade_fails(self, observer: str) -> None:
         """Assert that the previous release refuses a ledger that is past the protocol upgrade."""
-        assert self.network.signal(observer, signal.SIGTERM, READY_TIMEOUT_S) == 0
+        assert self.network.signal(observer, signal.SIGTERM, TIMEOUT_S) == 0
         self.network.python_by_node[observer] = self.earlier
         self.network.start(observer)
-        assert self.network.running.pop(observer).process.wait(READY_TIMEOUT_S) != 0
+        assert self.network.running.pop(observer).process.wait(TIMEOUT_S) != 0
 
     def pay(self, python: str, payer: str, payee: str) -> str:
         """Make one payment with that release's wallet and return its id."""
@@ -268,6 +270,7 @@ class UpgradeScenario:
         )
 
 
+@pytest.mark.allow_lag
 @pytest.mark.timeout(1_800)
 def test_rolling_upgrade_keeps_settling_payments(
     network: MixedNetwork, earlier_python: str
@@ -293,4 +296,4 @@ def test_rolling_upgrade_keeps_settling_payments(
         scenario.assert_cross_release_payments()
         scenario.upgrade_protocol(LAST_GROUP[1])
         scenario.assert_downgrade_fails(AUDITOR)
-    network.wait_for_same_state(network.running, READY_TIMEOUT_S)
+    network.wait_for_same_state(network.running)

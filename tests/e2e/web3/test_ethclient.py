@@ -8,12 +8,11 @@ import os
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from localnet.network import BUSY_S, wait_until
+from localnet.waiting import wait_until
 from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.errors import NotTaken
 from tests.books.process import BooksProcess, start_process, stop_process
@@ -53,7 +52,7 @@ def reader(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def network(reader: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with run_network(tmp_path_factory.mktemp("ethclient") / "network") as running:
+    with run_network(tmp_path_factory.mktemp("ethclient") / "network", members=1) as running:
         yield running
 
 
@@ -65,14 +64,7 @@ def test_ethclient_reads_blocks_transactions_receipts_and_logs(
         with network.blocking_wallet("bank-a") as bank:
             bank.pay(network.account("bank-b"), "12.50", "USD")
             bank.pay(network.account("bank-b"), "99.00", "USD")  # exceeds the balance
-
-            def is_indexed() -> bool:
-                with suppress(NotTaken):
-                    bank.history(limit=1)  # returns once both are indexed
-                    return True
-                return False
-
-            wait_until(is_indexed, "the books service did not index the payments", BUSY_S)
+            wait_until(bank.history, "the books service lacks the payments", ignoring=NotTaken)
         config, port = str(books.config), free_base_port(1)
         server = start_process("web3", "run", "--config", config, "--port", str(port), "--json")
         try:

@@ -10,29 +10,16 @@ from web3 import AsyncWeb3, Web3
 from web3.exceptions import ContractLogicError, TransactionNotFound, Web3RPCError
 
 import tallystick.web3
+from localnet.waiting import wait_until
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.process import BooksProcess
 from tests.e2e.web3.erc20 import usd_contract
-from tests.networks import run_network
-
-
-@pytest.fixture(scope="module")
-def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with run_network(tmp_path_factory.mktemp("web3") / "network") as running:
-        yield running
-
-
-@pytest.fixture(scope="module")
-def books(network: RunningNetwork) -> Iterator[BooksProcess]:
-    with BooksProcess(network) as process:
-        yield process
 
 
 @pytest.fixture(scope="module")
 def bank(network: RunningNetwork, books: BooksProcess) -> Iterator[Web3]:
-    """A `Web3` for bank A, with its root account's key and 10,000 USD."""
-    network.fund(network.account("bank-a"), "10000.00")
+    """A `Web3` for bank A, with its root account's key."""
     account = Account.from_key(network.signer("bank-a").reveal())
     provider = tallystick.web3.Provider(network.folder, account, token=network.token("bank-a"))
     yield Web3(provider)
@@ -242,6 +229,10 @@ def test_filter_delivers_events_once_across_books_restart(
 def wait_for_entries(w3: Web3, event_filter: Any, last_amount: int) -> list[Any]:
     """Return the filter's new entries once the books service has indexed the last payment."""
     entries: list[Any] = []
-    while not entries or entries[-1]["args"]["value"] < last_amount:
-        entries += event_filter.get_new_entries()
+
+    def has_last_entry() -> bool:
+        entries.extend(event_filter.get_new_entries())
+        return any(entry["args"]["value"] >= last_amount for entry in entries)
+
+    wait_until(has_last_entry, "the filter did not deliver the payment")
     return entries

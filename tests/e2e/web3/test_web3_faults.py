@@ -4,7 +4,6 @@ paid once.
 
 import asyncio
 import threading
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Literal
 
@@ -15,14 +14,13 @@ from msgspec.structs import replace
 from web3 import Web3
 
 import tallystick.web3
+from localnet.waiting import TIMEOUT_S
 from tallystick.network.transport.tls import create_tls_identity
 from tallystick.server.auth.tls import create_server_context
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 from tallystick.wallet.transport.tls import Credentials, create_pinned_tls_context
-from tests.books.process import BooksProcess
-from tests.networks import run_network
 
 Fault = Literal["silence", "503"]
 
@@ -89,31 +87,23 @@ class FaultyProxy:
         if request.method == "POST" and self.pending_faults:
             self.injected_count += 1
             if self.pending_faults.pop(0) == "silence":
-                await asyncio.sleep(3600)
+                await asyncio.Event().wait()
             return web.Response(status=503)
         return web.Response(body=body, status=response.status, content_type=response.content_type)
 
     def _run_on_loop(self, coroutine: Any) -> Any:
-        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(30)
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(TIMEOUT_S)
 
 
-@pytest.fixture
-def network(tmp_path: Path) -> Iterator[RunningNetwork]:
-    with run_network(tmp_path / "network") as running:
-        yield running
-
-
+@pytest.mark.real_timeouts
+@pytest.mark.usefixtures("books")
 def test_payment_with_lost_responses_settles_once(network: RunningNetwork, tmp_path: Path) -> None:
-    network.fund(network.account("bank-a"), "100.00")
     proxy = FaultyProxy(network.file, tmp_path)
     key, token = network.signer("bank-a"), network.token("bank-a")
     signer = LocalSigner.generate()
     network.open_account("bank-b", signer)
     payee = Web3.to_checksum_address(signer.address)
-    with (
-        BooksProcess(network),
-        tallystick.web3.Provider(proxy.network(network.file), key, token) as provider,
-    ):
+    with tallystick.web3.Provider(proxy.network(network.file), key, token) as provider:
         w3 = Web3(provider)
         usd = w3.eth.contract(provider.assets["USD"], abi=tallystick.web3.ERC20)
         faults: list[list[Fault]] = [["silence"], ["503"], ["503", "silence", "503"], ["503"] * 6]

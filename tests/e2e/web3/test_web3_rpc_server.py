@@ -17,10 +17,10 @@ from web3.utils.subscriptions import EthSubscription
 from websockets import ConnectionClosed
 
 import tallystick.web3
+from localnet.waiting import wait_until, wait_until_async
 from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.process import BooksProcess, start_process, stop_process
-from tests.networks import run_network
 
 
 class Web3Server:
@@ -60,17 +60,10 @@ class Web3Server:
 
 
 @pytest.fixture(scope="module")
-def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with run_network(tmp_path_factory.mktemp("served") / "network") as running:
-        yield running
-
-
-@pytest.fixture(scope="module")
-def server(network: RunningNetwork) -> Iterator[Web3Server]:
-    with BooksProcess(network) as books:
-        web3_server = Web3Server(network, books)
-        yield web3_server
-        web3_server.stop()
+def server(network: RunningNetwork, books: BooksProcess) -> Iterator[Web3Server]:
+    web3_server = Web3Server(network, books)
+    yield web3_server
+    web3_server.stop()
 
 
 class Payer:
@@ -80,7 +73,6 @@ class Payer:
 
     def __init__(self, server: Web3Server) -> None:
         network = server.network
-        network.fund(network.account("bank-a"), "1000.00")
         self.provider = tallystick.web3.Provider(
             network.folder, network.signer("bank-a"), network.token("bank-a")
         )
@@ -95,8 +87,10 @@ class Payer:
         usd = self.w3.eth.contract(self.address, abi=tallystick.web3.ERC20)
         tx_hash = usd.functions.transfer(self.payee, amount).transact()
         receipt = self.w3.eth.wait_for_transaction_receipt(tx_hash)
-        while self._server_w3.eth.block_number < receipt["blockNumber"]:
-            pass
+        wait_until(
+            lambda: self._server_w3.eth.block_number >= receipt["blockNumber"],
+            "the web3 server lacks the payment",
+        )
         return receipt
 
 
@@ -210,15 +204,11 @@ async def test_subscriptions_lose_nothing_across_restart(server: Web3Server, pay
     for amount in (21, 22, 23):
         await asyncio.to_thread(payer.pay, amount)
         if amount == 21:
-            async with asyncio.timeout(120):
-                while not values:
-                    await asyncio.sleep(0.01)
+            await wait_until_async(lambda: values, "no event arrived")
             await asyncio.to_thread(server.stop)
             await asyncio.to_thread(payer.w3.eth.get_block, "latest")
             await asyncio.to_thread(server.start)
-    async with asyncio.timeout(120):
-        while len(values) < 3:
-            await asyncio.sleep(0.01)
+    await wait_until_async(lambda: len(values) >= 3, "an event is missing")
     listen_task.cancel()
     await asyncio.wait([listen_task])
     assert values == [21, 22, 23]

@@ -27,7 +27,6 @@ from tests.books.tampering_proxy import (
     leave_unchanged,
     list_scalar_paths,
 )
-from tests.networks import run_network
 
 VERIFIED_METHODS = {
     "eth_blockNumber",
@@ -68,17 +67,10 @@ def test_every_books_service_method_has_a_trust_classification(network: RunningN
 
 
 @pytest.fixture(scope="module")
-def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with run_network(tmp_path_factory.mktemp("lies") / "network") as running:
-        running.fund(running.account("bank-a"), "1000.00")
-        yield running
-
-
-@pytest.fixture(scope="module")
-def malicious_books(network: RunningNetwork) -> Iterator[TamperingProxy]:
+def malicious_books(network: RunningNetwork, books: BooksProcess) -> Iterator[TamperingProxy]:
     keys: Path = network.folder / "books" / "keys"
     url = network.file.books[0].url
-    with BooksProcess(network), TamperingProxy(url, keys / "tls.crt", keys / "tls.key") as proxy:
+    with TamperingProxy(url, keys / "tls.crt", keys / "tls.key") as proxy:
         yield proxy
 
 
