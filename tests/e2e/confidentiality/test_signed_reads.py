@@ -7,7 +7,6 @@ import subprocess
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
 from decimal import Decimal
 
 import pytest
@@ -26,7 +25,6 @@ from tallystick.network.proofs.state_records import (
     verify_record,
 )
 from tallystick.network.proofs.statement_verifier import verify_statement
-from tallystick.network.wire.genesis import Parameters
 from tallystick.node.api import signed_reads
 from tallystick.services.books.index.account_proofs import PROOF_INTERVAL_MS
 from tallystick.services.books.sync.node_client import NodeConnections
@@ -35,12 +33,10 @@ from tallystick.services.iso.delivery.root_keys import LedgerRootKeys
 from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.runtime.books_config import load_config
 from tallystick.services.runtime.books_database import open_books
-from tallystick.testing import RunningNetwork
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.errors import Denied, Unreachable
 from tallystick.wallet.transport.endpoints import Endpoints
 from tallystick.wallet.transport.network_file import Balancer
-from tests.networks import run_network
 
 pytestmark = pytest.mark.timeout(180)
 
@@ -62,14 +58,6 @@ with BlockingWallet.connect(folder, signer, token=token) as wallet:
     except Denied as error:
         print(error)
 """
-
-
-@pytest.fixture(scope="module")
-def net(tmp_path_factory) -> Iterator[RunningNetwork]:
-    folder, parameters = tmp_path_factory.mktemp("signed") / "net", Parameters(window_ms=1_000)
-    with run_network(folder, parameters=parameters, operators=4) as network:
-        network.fund(network.account("bank-a"), "1000.00")
-        yield network
 
 
 @pytest.fixture

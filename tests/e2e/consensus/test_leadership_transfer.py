@@ -4,7 +4,6 @@ reads.
 
 import asyncio
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -20,9 +19,13 @@ PAYMENTS = 10
 """The number of payments settled before the stop, and again after it."""
 
 
-@pytest.fixture(params=["pbft", "raft"])
-def network(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RunningNetwork]:
-    with run_network(tmp_path / "network", engine=request.param) as network:
+@pytest.fixture(params=["pbft", "raft"], scope="module")
+def network(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[RunningNetwork]:
+    with run_network(
+        tmp_path_factory.mktemp(request.param) / "network", engine=request.param
+    ) as network:
         yield network
 
 
@@ -96,6 +99,7 @@ async def test_leader_transfers_leadership_before_graceful_stop(
     assert final_status.view == View(view + 1), "one change of view, and no second one"
     assert final_status.leader not in (None, final_status.node)
     assert await asyncio.to_thread(wait_for_leader, network) != old_leader
+    await asyncio.to_thread(network.start_node, old_leader)
 
 
 @pytest.mark.allow_lag
@@ -105,7 +109,7 @@ async def test_confirmed_read_sees_latest_settled_payment(
     await asyncio.to_thread(wait_for_leader, network)
     async with network.wallet("central-bank") as issuer:
         for number in range(1, 9):
-            await issuer.issue(network.account("bank-a"), "1.00", "USD")
+            await issuer.issue(network.account("bank-a"), "1.00", "EUR")
             async with network.wallet("bank-a") as reader:
                 balance = await reader.balance(confirmed=True)
-            assert balance.minor["USD"] == 100 * number
+            assert balance.minor["EUR"] == 100 * number
