@@ -34,7 +34,6 @@ REPLICA_LOG = "node.log"
 FIRST_PORT = "TALLYSTICK_FIRST_PORT"
 """The environment variable that sets the port at which `find_free_ports` starts searching."""
 COMMAND_TIMEOUT_S = 15 * TIMEOUT_S
-BUSY_S = TIMEOUT_S
 KILL_AFTER_S = 20.0
 """How long a process may drain when its whole network stops. Nothing fails if it is killed."""
 
