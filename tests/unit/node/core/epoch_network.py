@@ -5,6 +5,7 @@ from collections import deque
 from msgspec.structs import replace
 
 from tallystick.consensus.pbft.messages import Vote
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire.blocks import NO_CHANGE
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import NodeId, ParticipantId
@@ -36,6 +37,7 @@ class EpochNetwork(ReplicaNetwork):
         running: tuple[int, ...] = (0, 1, 2, 3, SPARE, NEW_NODE),
         real_keys: bool = False,
         checkpoints: bool = False,
+        level: int = NEWEST,
     ) -> None:
         """Create the network. With `real_keys`, votes use Ed25519, which external verifiers accept
         but which is about 100 times slower.
@@ -48,7 +50,7 @@ class EpochNetwork(ReplicaNetwork):
         )
         self.keys = VoteKeys(NEW_NODE + 1, real=real_keys)
         spares = (SpareEntry(NodeId(SPARE), ParticipantId(1)),)
-        plan = plan_for(4, parameters)
+        plan = plan_for(4, parameters, level)
         self.genesis = replace(
             build_genesis(plan, self.keys), governor=ParticipantId(0), spares=spares
         )

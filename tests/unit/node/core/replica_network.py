@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 from tallystick.consensus.pbft.messages import MESSAGE, Message
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire.frames import Channel, pack
 from tallystick.network.wire.genesis import Genesis, Parameters, account_id
 from tallystick.network.wire.ids import AccountId, NodeId, ParticipantId, PaymentId
@@ -99,8 +100,9 @@ class ReplicaNetwork:
         make_replica: MakeReplica = Replica,
         running: tuple[int, ...] | None = None,
         change: Callable[[Genesis], Genesis] = lambda genesis: genesis,
+        level: int = NEWEST,
     ) -> None:
-        plan = plan_for(members, parameters)
+        plan = plan_for(members, parameters, level)
         self.keys = VoteKeys(members, real=False)
         self.genesis: Genesis = change(build_genesis(plan, self.keys))
         self.purse = TransactionSigner(self.genesis)
@@ -380,9 +382,9 @@ class ReplicaNetwork:
         return 0 if account is None else account.balance("USD")
 
 
-def plan_for(members: int, parameters: Parameters) -> Plan:
-    """Return a simulator plan in which only the network size and parameters are relevant."""
-    return replace(build_plan(1, level=1), members=members, parameters=parameters)
+def plan_for(members: int, parameters: Parameters, level: int = NEWEST) -> Plan:
+    """Return a simulator plan in which only the network size, parameters and level matter."""
+    return replace(build_plan(1, level=level), members=members, parameters=parameters)
 
 
 __all__ = ["STEADY", "FakeNode", "ReplicaNetwork"]

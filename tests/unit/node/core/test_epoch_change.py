@@ -60,6 +60,7 @@ def test_removed_validator_never_signs_again() -> None:
     guard = replicas.get_node(1).guard.read()
     replicas.sent.clear()
     settle_transaction(replicas, 0, replicas.issue())
+    assert "rejoin under a spare id" in replicas.get_replica(1).status().waiting.unblocks
     replicas.crash(1)
     replicas.start(1)
     replicas.run_until_idle()
@@ -69,7 +70,6 @@ def test_removed_validator_never_signs_again() -> None:
     assert not [message for message in replicas.sent_body_messages(1) if isinstance(message, Held)]
     assert replicas.get_node(1).guard.read() == guard
     assert isinstance(replicas.get_replica(1)._engine, NonVoterEngine)
-    assert "rejoin under a spare id" in replicas.get_replica(1).status().waiting.unblocks
     assert (
         "an epoch whose validator set" in replicas.get_replica(NEW_NODE).status().waiting.unblocks
     )

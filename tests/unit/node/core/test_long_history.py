@@ -55,7 +55,7 @@ class RotatingNetwork(EpochNetwork):
     """Four validators with real keys, at the latest level and without an epoch limit."""
 
     def __init__(self) -> None:
-        super().__init__(running=(), real_keys=True)
+        super().__init__(running=(), real_keys=True, level=1)
         self.make_replica = follow_rotations(Replica)
         for node in range(4):
             self.start(node)

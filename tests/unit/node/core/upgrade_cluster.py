@@ -45,7 +45,7 @@ class UpgradeCluster(ReplicaNetwork):
         def with_governor(genesis: Genesis) -> Genesis:
             return changed(genesis, governor=ParticipantId(0), engine=engine)
 
-        super().__init__(members, parameters, change=with_governor)
+        super().__init__(members, parameters, change=with_governor, level=1)
         self.advance_time(5_000 if engine == "raft" else 0)
         self.token = self.submit(0, self.issue())
         self.advance_time(2_000)

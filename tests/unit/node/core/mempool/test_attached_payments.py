@@ -5,6 +5,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.transactions import Attest, Subject
@@ -23,7 +24,7 @@ class PairNetwork(UpgradeCluster):
 
     loses_frame = staticmethod(lambda sender, receiver, frame: False)
 
-    def __init__(self, level=8, engine="pbft", **parameters):
+    def __init__(self, level=NEWEST, engine="pbft", **parameters):
         super().__init__(engine=engine, parameters=replace(BUSY, **parameters))
         for number in range(2, level + 1):
             upgrade = self.build_upgrade(level=number, valid_for_ms=60_000)

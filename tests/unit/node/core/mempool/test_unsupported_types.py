@@ -15,7 +15,7 @@ from tests.unit.node.core.upgrade_cluster import UpgradeCluster
 
 
 def test_unsupported_type_is_refused_without_using_id() -> None:
-    network = ReplicaNetwork()
+    network = ReplicaNetwork(level=1)
     transfer = network.transfer(1)
     payment = Payment(
         transfer.chain,

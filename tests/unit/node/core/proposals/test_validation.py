@@ -18,7 +18,6 @@ from tallystick.node.core.ledger.block_data import BlockData, encode_block
 from tallystick.node.core.mempool.pool import UNKNOWN_BANK, PendingTransaction
 from tallystick.node.core.messages import BodiesRequest, BodiesResponse
 from tallystick.node.core.proposals.validation import REQUEST_DELAY_MS, REQUEST_RETRY_MS
-from tests.sim.strict_day import StrictDayWorkload
 from tests.unit.node.core.proposals.proposal_harness import PARAMETERS, ProposalHarness, check_body
 from tests.unit.node.core.replica_network import ReplicaNetwork
 
@@ -117,13 +116,12 @@ def test_block_size_limit_is_inclusive(harness: ProposalHarness) -> None:
 
 
 def test_block_over_execution_cost_budget_is_refused() -> None:
-    with StrictDayWorkload.network(seed=2):
-        harness = ProposalHarness(replace(PARAMETERS, block_work_max=28))
-        raws = harness.cluster.issue(), harness.cluster.issue()
-        covered = harness.block(*raws)
-        assert covered.body_ids() == [body_id(raws[0])]
-        harness.hand_over(*raws)
-        harness.propose(replace_ids(covered, [body_id(raw) for raw in raws]))
+    harness = ProposalHarness(replace(PARAMETERS, block_work_max=28))
+    raws = harness.cluster.issue(), harness.cluster.issue()
+    covered = harness.block(*raws)
+    assert covered.body_ids() == [body_id(raws[0])]
+    harness.hand_over(*raws)
+    harness.propose(replace_ids(covered, [body_id(raw) for raw in raws]))
     assert (harness.verdicts, harness.prepared_links) == (["refuse"], [])
 
 

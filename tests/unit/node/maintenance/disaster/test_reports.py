@@ -6,10 +6,8 @@ from typer.testing import CliRunner
 
 from tallystick.cli.recover.commands import recover_app
 from tallystick.common.errors import OperationalError
-from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.network.wire.transactions import ActivateSpare, RaiseLevel, Ready
-from tallystick.network.wire.vote_signing import ready_message
+from tallystick.network.wire.transactions import ActivateSpare
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_data import BLOCK_DATA
 from tallystick.node.maintenance.disaster.files import (
@@ -29,22 +27,9 @@ from tests.unit.node.maintenance.disaster.disaster_network import ENGINES, Disas
 STAGED_KEY = 100
 
 
-def raise_level(network: DisasterNetwork, last_level: int) -> None:
-    for level in range(2, last_level + 1):
-        meaning, until_ms = level_digest(LEVELS[level]), network.now_ms + 60_000
-        message = ready_message(network.purse.chain, 0, level, meaning, until_ms)
-        ready = tuple(
-            Ready(node, until_ms, network.keys.sign_with_real_key(node, message))
-            for node in range(4)
-        )
-        draft = RaiseLevel(**network._common_fields(0), level=level, meaning=meaning, ready=ready)
-        network.settle(network.sign(draft, 0))
-
-
 def stop_during_rotation(engine: str, uninformed: set[int], real_keys: bool = False):
     """Rotate validator 1's key, and stop before the `uninformed` validators learn of it."""
     network = DisasterNetwork(engine, real_keys=real_keys)
-    raise_level(network, 7)
     rotation = ActivateSpare(
         **network._common_fields(1),
         member=1,

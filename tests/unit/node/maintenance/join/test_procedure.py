@@ -6,6 +6,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from msgspec import structs
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.receipts import BUNDLE
@@ -402,9 +403,10 @@ def test_reading_blocks_before_snapshot_gives_below_snapshot_error(
         source_reader.build_bundle(position.height, [position.index])
         for source_reader in (reader, executed)
     ]
-    # a client that has the transaction can still get its receipt
+    # a client that has the transaction can still get its receipt, without the AML findings
     joined_bundle, executed_bundle = map(BUNDLE.decode, bundles)
-    assert joined_bundle.items == executed_bundle.items
+    (executed_item,) = executed_bundle.items
+    assert joined_bundle.items == (structs.replace(executed_item, findings=None),)
     assert joined_bundle.block.header == executed_bundle.block.header
     response = serve_block_range(ledger, 1)
     assert response == BelowSnapshot(1, ledger.height + 1)

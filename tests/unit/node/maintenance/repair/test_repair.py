@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from tallystick.common.errors import InvariantError, OperationalError
 from tallystick.consensus.accountability.double_sign_guard import GUARD_RECORD
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.network.wire.vote_signing import batch_digest
 from tallystick.node.core.ledger import schema
@@ -202,7 +203,7 @@ def test_execution_mismatch_aborts_repair(
 ) -> None:
     from tallystick.contracts import outcomes, state_machine
 
-    contracts = state_machine._CONTRACTS_BY_LEVEL[1]
+    contracts = state_machine._CONTRACTS_BY_LEVEL[NEWEST]
     kind = next(kind for kind in contracts if kind.__name__ == "Transfer")
     monkeypatch.setitem(contracts, kind, lambda *_: outcomes.NOT_PERMITTED)
     folder = write_database(tmp_path, rows)

@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.common.errors import OperationalError
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.receipts import OUTCOME
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BLOCK_RECORD
@@ -93,7 +94,7 @@ def build_diverged_rows(
     rows = build_rows_at_height(cluster, height - 1)
     store = MemoryStore(rows)
     ledger = Ledger(cluster.genesis, store)
-    contracts = state_machine._CONTRACTS_BY_LEVEL[1]
+    contracts = state_machine._CONTRACTS_BY_LEVEL[NEWEST]
     kind = next(kind for kind in contracts if kind.__name__ == "Transfer")
     with monkeypatch.context() as patch:
         patch.setitem(contracts, kind, lambda *_: outcomes.NOT_PERMITTED)

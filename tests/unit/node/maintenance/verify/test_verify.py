@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from tallystick.common.errors import OperationalError
 from tallystick.contracts import outcomes, state_machine
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.ids import Link
 from tallystick.node.core.ledger import schema
@@ -228,7 +229,7 @@ def test_certified_block_with_different_result_is_reported_as_divergence(
     cluster: ReplicaNetwork, rows: dict[bytes, bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Simulate a release that changed the behavior of transfers."""
-    contracts = state_machine._CONTRACTS_BY_LEVEL[1]
+    contracts = state_machine._CONTRACTS_BY_LEVEL[NEWEST]
     kind = next(kind for kind in contracts if kind.__name__ == "Transfer")
     monkeypatch.setitem(contracts, kind, lambda *_: outcomes.NOT_PERMITTED)
     report = verify_rows(cluster, rows, Depth.EXECUTE)
