@@ -122,7 +122,7 @@ class ProviderPermissions:
     @property
     def text(self) -> str:
         """A canonical string for comparing permissions."""
-        terms = sorted(self.scopes)
+        terms: list[str] = sorted(self.scopes)
         if self.is_fallback:
             terms.append("fallback")
         return f"{self.participant} {' '.join(terms)}"
