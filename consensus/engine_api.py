@@ -22,6 +22,9 @@ from tallystick.consensus.stall_status import WaitStatus
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 
+WAIT_MS_MIN = 1_000
+"""How long a transaction may always wait before a validator asks for another leader."""
+
 # -- Events ----------------------------------------------------------------------------------------
 
 
@@ -86,6 +89,8 @@ class CaughtUp(Struct, frozen=True):
 
 class PeerUp(Struct, frozen=True):
     peer: NodeId
+    is_legacy: bool = False
+    """True if the peer runs release 0.5.0 or earlier, which cannot decode complaints."""
 
 
 class PeerDown(Struct, frozen=True):
@@ -112,15 +117,22 @@ class HandOver(Struct, frozen=True):
     to: NodeId | None = None
 
 
-class CensorshipDetected(Struct, frozen=True):
-    """The leader of `view` keeps omitting or delaying overdue transactions of `bank`."""
+class TransactionDelayed(Struct, frozen=True):
+    """The oldest orderable transaction has been pending since `since_ms`. The replica repeats this
+    event while that is at least `WAIT_MS_MIN` ago.
+    """
+
+    since_ms: int
+    round_trip_ms: int
+    """The shortest recent round trip to a quorum, or 0 if it is unknown."""
+
+
+class UpgradeOverdue(Struct, frozen=True):
+    """The leader of `view` has not proposed a pending protocol upgrade."""
 
     view: View
-    bank: int
-    cannot: bool = False
-    """True if the leader cannot order the transactions because its release does not support
-    them.
-    """
+    is_leader_unable: bool = False
+    """True if the leader's release does not support the upgrade."""
 
 
 class DelayMeasured(Struct, frozen=True):
@@ -145,7 +157,8 @@ Event: TypeAlias = (
     | PeerDown
     | ReadIndex
     | HandOver
-    | CensorshipDetected
+    | TransactionDelayed
+    | UpgradeOverdue
     | DelayMeasured
     | Tick
 )

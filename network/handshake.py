@@ -19,6 +19,13 @@ from tallystick.network.wire.transactions import Bytes32, Chain
 PROTOCOL_VERSION = 4
 """The version of the peer protocol. Nodes with different versions refuse to connect and say why."""
 
+SUBPROTOCOL = "tallystick.peer.4.1"
+"""The WebSocket subprotocol (RFC 6455, section 1.9) that adds complaints and probes to version 4.
+
+Releases up to 0.5.0 refuse a changed hello and ban the sender of unknown messages, but ignore an
+offered subprotocol. A peer that connects without it is called a legacy peer.
+"""
+
 OBSERVER_ID_MIN = 1_000
 """The lowest observer id. Observers never vote."""
 

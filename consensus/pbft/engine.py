@@ -1,8 +1,8 @@
 """The PBFT engine's entry point, which dispatches each event to its handler.
 
 The protocol rules are in `consensus.pbft.normal_case`, `consensus.pbft.view_change` and
-`consensus.pbft.view_timer`. After each event the engine counts votes, requests validation of the
-next proposal, proposes a block if one is due, and starts a view change if the view has timed out.
+`consensus.pbft.complaints`. After each event the engine counts votes, requests validation of the
+next proposal, proposes a block if one is due, and starts a view change if a quorum has complained.
 It skips these steps after a vote that completes no quorum. When transactions arrive, it only
 proposes.
 """
@@ -24,7 +24,6 @@ from tallystick.consensus.engine_api import (
     BlockMade,
     BlockValidated,
     CaughtUp,
-    CensorshipDetected,
     Crypto,
     DelayMeasured,
     Effect,
@@ -39,13 +38,16 @@ from tallystick.consensus.engine_api import (
     RestoredState,
     Setup,
     Tick,
+    TransactionDelayed,
+    UpgradeOverdue,
     WorkWaiting,
 )
-from tallystick.consensus.pbft import normal_case, read_index, signed_votes, view_change
+from tallystick.consensus.pbft import complaints, normal_case, read_index, signed_votes, view_change
 from tallystick.consensus.pbft.messages import (
     MESSAGE,
     BlockRequest,
     BlockResponse,
+    Complaint,
     Decided,
     Disagree,
     NewView,
@@ -110,6 +112,8 @@ class Pbft:
             # We were in the middle of a view change. Our own VIEW-CHANGE message still counts.
             state.view_changes[setup.node_id] = own_view_change
             state.view_timer.on_view_left(now_ms)
+        if state.active:
+            state.begin_term(now_ms)
         self._state = state
         self._initial_view = state.view
         # After a recovery, no NEW-VIEW message exists for the generation's first view.
@@ -136,6 +140,8 @@ class Pbft:
             state.view_timer.has_refused_proposal = state.has_refused_next_block
             if isinstance(event, Tick):
                 self._on_tick(now_ms)
+            if (ended_view := complaints.tally_complaints(state)) is not None:
+                view_change.start_view_change(state, View(ended_view + 1), now_ms)
         self.deadline_ms = self._next_tick_ms()
         return state.effects
 
@@ -159,26 +165,22 @@ class Pbft:
                 is_superseded = rollback_detection.halt_if_superseded(state, certificate.view)
                 if not is_superseded and certificate.height > state.final_height:
                     normal_case.on_finalized(state, certificate, now_ms)
-            case PeerUp(peer):
-                state.connected.add(peer)
-                if peer == state.leader:
-                    state.view_timer.on_leader_reconnected()
-                if len(state.connected) + 1 == state.quorum:
-                    state.view_timer.on_quorum_connected(now_ms)
-                rollback_detection.send_request(state, peer)
-                view_change.send_status(state, peer)
+            case PeerUp(peer, is_legacy):
+                self._on_peer_up(peer, is_legacy, now_ms)
             case PeerDown(peer):
                 state.connected.discard(peer)
+                state.legacy_peers.discard(peer)
                 if state.active and peer == state.leader:
                     state.view_timer.on_leader_disconnected(now_ms)
             case ReadIndex(read_round):
                 read_index.start_read(state, read_round)
             case HandOver(new_leader):
                 view_change.transfer_leadership(state, new_leader, now_ms)
-            case CensorshipDetected(view, bank):
+            case TransactionDelayed():
+                complaints.on_transaction_delayed(state, event, now_ms)
+            case UpgradeOverdue(view):
                 if state.active and view == state.view and state.has_quorum_connected:
-                    state.trace("unfair", view=view, bank=bank)
-                    view_change.start_view_change(state, View(view + 1), now_ms)
+                    complaints.complain(state, view, complaints.Cause.UPGRADE)
             case DelayMeasured(block_time_ms):
                 state.view_timer.measured_block_time_ms = block_time_ms
             case Tick():
@@ -186,6 +188,19 @@ class Pbft:
             case _:
                 assert_never(event)
         return True
+
+    def _on_peer_up(self, peer: NodeId, is_legacy: bool, now_ms: int) -> None:
+        state = self._state
+        state.connected.add(peer)
+        if is_legacy:
+            state.legacy_peers.add(peer)
+        if peer == state.leader:
+            state.view_timer.on_leader_reconnected()
+        if len(state.connected) + 1 == state.quorum:
+            state.view_timer.on_quorum_connected(now_ms)
+        rollback_detection.send_request(state, peer)
+        view_change.send_status(state, peer)
+        complaints.send_complaint(state, [peer])
 
     def _dispatch_message(self, sender: NodeId, payload: bytes, now_ms: int) -> bool:
         """Decode a validator's message and dispatch it to its handler. Return False if no follow-up
@@ -210,6 +225,8 @@ class Pbft:
                 return normal_case.on_vote(state, sender, message)
             case Proposal():
                 normal_case.on_proposal(state, sender, message)
+            case Complaint(_, view):
+                complaints.record_complaint(state, sender, view)
             case ViewChange():
                 view_change.on_view_change(state, sender, message, now_ms)
             case NewView():
@@ -260,9 +277,7 @@ class Pbft:
     # -- Timers ------------------------------------------------------------------------------------
 
     def _on_tick(self, now_ms: int) -> None:
-        """Start a view change if the view has timed out, and retransmit messages that may have been
-        lost.
-        """
+        """Complain if the view has timed out, and retransmit messages that may have been lost."""
         state = self._state
         if state.pending_rollback_check is not None:
             pass  # a view change needs a signature, and we may not sign yet
@@ -276,9 +291,9 @@ class Pbft:
             if state.view == self._initial_view and not has_moved_on:
                 view_change.start_view_change(state, View(state.view + 1), now_ms)
         elif state.has_quorum_connected and state.view_timer.check_timeout(now_ms):
-            state.view_timer.failed_views += 1
-            view_change.start_view_change(state, View(state.view + 1), now_ms)
+            view_change.on_view_timeout(state, now_ms)
         if now_ms >= state.resend_at_ms:
+            complaints.send_complaint(state, state.connected)
             if state.resend_at_ms:
                 rollback_detection.resend_requests(state)
             if state.resend_at_ms and state.view_timer.is_stuck(now_ms):

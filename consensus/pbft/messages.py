@@ -140,9 +140,19 @@ class ReadIndexReply(Struct, array_like=True, frozen=True, forbid_unknown_fields
     certificate: Certificate | None
 
 
+class Complaint(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=20):
+    """Asks to end `view` and all earlier views. It does not bind its sender, who keeps voting, so
+    it is neither signed nor stored.
+    """
+
+    epoch: EpochField
+    view: ViewField
+
+
 Message: TypeAlias = (
     Proposal
     | Vote
+    | Complaint
     | ViewChange
     | NewView
     | Decided

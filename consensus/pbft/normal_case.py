@@ -86,6 +86,8 @@ def next_proposal_ms(state: PbftState) -> int | None:
     """
     if state.head is None or state.building_on is not None or not state.is_leader:
         return None
+    if state.is_view_ending:
+        return None  # executing another block would only delay the view change
     if state.is_last_in_epoch(state.head[1]):
         return None  # the epoch's last block: the next engine builds on it
     tip, (height, link) = state.tip, state.head
@@ -229,8 +231,10 @@ def validate_next_block(state: PbftState) -> None:
         if state.final_certificate is not None:
             state.send(Decided(state.final_certificate))
         return validate_next_block(state)  # the leader may already have proposed its child
-    state.validating_hash = block.link
     is_carried_over = state.tip is not None and state.tip.link == block.link
+    if not is_carried_over and block.height > state.final_height + state.setup.pipeline:
+        return None  # a leader could otherwise keep us busy with a long chain
+    state.validating_hash = block.link
     view_age = state.guard.count_views_between(state.final_view, state.view)
     state.effects.append(ValidateBlock(state.view, block, not is_carried_over, view_age))
     return None

@@ -1,8 +1,9 @@
 """Brings back a validator that has left the view alone, by changing to the next view.
 
-Such a validator must never vote in the old view again, because its VIEW-CHANGE message would then
-omit a certificate. It keeps reporting its status. The leader responds by handing over, and the
-followers leave on their own if it does not.
+That can happen after a restart, or while a peer runs release 0.5.0 or pretends to. Such a validator
+must never vote in the old view again, because its VIEW-CHANGE message would then omit a
+certificate. It keeps reporting its status. The leader responds by complaining about its own view,
+and the followers complain if it does not.
 
 A malicious validator can send the same reports, so a view is given up only once it is a minute old.
 """
@@ -32,7 +33,7 @@ class RejoinTimer:
         self._first_report_ms.clear()
 
     def record_report(self, sender: NodeId, is_leader: bool, now_ms: int) -> bool:
-        """Record that `sender` is waiting in a later view, and return whether to leave ours now."""
+        """Record that `sender` is waiting in a later view, and return whether to complain now."""
         since_ms = self._first_report_ms.setdefault(sender, now_ms)
         wait_ms = LEADER_WAIT_MS if is_leader else 2 * LEADER_WAIT_MS
         return now_ms >= max(self.earliest_ms, since_ms + wait_ms)

@@ -24,6 +24,7 @@ from tallystick.consensus.engine_api import (
     Setup,
     Trace,
 )
+from tallystick.consensus.pbft.leader_term import LeaderTerm
 from tallystick.consensus.pbft.messages import (
     MESSAGE,
     Message,
@@ -183,6 +184,12 @@ class PbftState:
     """One statement from each other validator, which survives a restart."""
     connected: set[NodeId] = field(default_factory=set)
     """The validators that we are connected to."""
+    legacy_peers: set[NodeId] = field(default_factory=set)
+    """Those of them that cannot decode complaints."""
+    complaints: dict[NodeId, View] = field(default_factory=dict)
+    """The latest view that each validator wants to end, if it is `view` or a later one."""
+    term: LeaderTerm | None = None
+    """The latest term that has started, in `view` or an earlier view."""
     outstanding_count: int = 0
     """Number of known transactions that are not final."""
     rejoin_timer: RejoinTimer = field(default_factory=RejoinTimer)
@@ -242,6 +249,16 @@ class PbftState:
     def is_leader(self) -> bool:
         """True if we are the leader of this view and may propose."""
         return self.leader == self.setup.node_id and self.active and self.may_lead and self.may_sign
+
+    @property
+    def current_term(self) -> LeaderTerm | None:
+        """The term of this view's leader, or None until a quorum has left the previous view."""
+        return self.term if self.term is not None and self.term.view == self.view else None
+
+    @property
+    def is_view_ending(self) -> bool:
+        """True once f+1 validators have complained, so that at least one of them is honest."""
+        return len(self.complaints) > self.max_faulty
 
     @property
     def may_sign(self) -> bool:
@@ -401,7 +418,18 @@ class PbftState:
         self.verified_votes.add(cache_key)
         return True
 
-    # -- Cleanup -----------------------------------------------------------------------------------
+    # -- Views and cleanup -------------------------------------------------------------------------
+
+    def begin_term(self, now_ms: int) -> LeaderTerm:
+        """Return the term of this view's leader, which starts now unless it already has."""
+        if self.current_term is not None:
+            return self.current_term
+        failed_terms = 0
+        if self.term is not None and self.term.start_height == self.final_height:
+            failed_terms = self.term.failed_terms + 1
+        self.term = LeaderTerm(self.view, now_ms, self.final_height, failed_terms)
+        self.trace("leader-term", view=self.view, leader=self.leader)
+        return self.term
 
     def begin_view(self, view: View, active: bool) -> None:
         """Switch to `view` and discard the previous view's state. Blocks are kept, because the new
@@ -418,6 +446,9 @@ class PbftState:
         self.prepared_heights.clear()
         self.refused_blocks.clear()
         self.disagreements.clear()
+        self.complaints = {
+            member: last_view for member, last_view in self.complaints.items() if last_view >= view
+        }
         self.last_prepared = self.guard.get_last_prepared(view)
         self.may_lead = (
             self.last_prepared is None

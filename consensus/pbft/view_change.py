@@ -6,7 +6,7 @@ among them, by (view, height), identifies the view's tip: the block that the lea
 and that all later blocks in the view build on. Any block that may be final is the tip or one of its
 ancestors.
 
-`consensus.pbft.view_timer` decides when to leave a view, and `consensus.pbft.normal_case` handles
+`consensus.pbft.complaints` decides when to leave a view, and `consensus.pbft.normal_case` handles
 proposals after the tip. `DIVERGENCE.md` lists the differences from the paper.
 """
 
@@ -15,6 +15,7 @@ from collections.abc import Iterable
 from tallystick.consensus.accountability.rollback_detection import halt_if_superseded
 from tallystick.consensus.engine_api import Behind, ViewEntered
 from tallystick.consensus.pbft import equivocation, signed_votes
+from tallystick.consensus.pbft.complaints import Cause, complain, record_complaint
 from tallystick.consensus.pbft.messages import (
     Decided,
     NewView,
@@ -78,8 +79,20 @@ def start_view_change(state: PbftState, view: View, now_ms: int) -> None:
     return None
 
 
+def on_view_timeout(state: PbftState, now_ms: int) -> None:
+    """Complain about a view in which no block has become final in time.
+
+    After a restart, we may have neither the view's NEW-VIEW message nor our own VIEW-CHANGE message
+    for it. We then leave it, because the others' timers may be waiting for such a message from us.
+    """
+    state.view_timer.expire()
+    complain(state, state.view, Cause.TIMEOUT)
+    if state.current_term is None:
+        start_view_change(state, View(state.view + 1), now_ms)
+
+
 def transfer_leadership(state: PbftState, to: NodeId | None, now_ms: int) -> None:
-    """Transfer leadership voluntarily by starting a view change. The other validators join
+    """Transfer leadership voluntarily by starting a view change. The other validators complain
     immediately when the current leader starts one.
 
     Leadership rotates in a fixed order, so `to` must be the next leader or None.
@@ -144,7 +157,7 @@ def on_view_change(state: PbftState, sender: NodeId, change: ViewChange, now_ms:
         if not _is_valid_view_change(state, change):
             return state.trace("forged-view-change", sender=sender)
     state.view_changes[sender] = change
-    _maybe_join_leader_handover(state, change, now_ms)
+    record_complaint(state, sender, View(change.view - 1))
     _maybe_join_view_change(state, now_ms)
     _maybe_start_new_view(state, now_ms)
     return None
@@ -199,17 +212,6 @@ def _maybe_join_view_change(state: PbftState, now_ms: int) -> None:
         start_view_change(state, later_views[state.max_faulty], now_ms)
 
 
-def _maybe_join_leader_handover(state: PbftState, change: ViewChange, now_ms: int) -> None:
-    """Join the view change if the current leader has left its own view for the next one, because it
-    will propose no more blocks.
-
-    A leader can end only its own view in this way.
-    """
-    leader_left = change.signer == state.leader and change.view == state.view + 1
-    if leader_left and state.active and state.has_quorum_connected:
-        start_view_change(state, change.view, now_ms)
-
-
 def _maybe_start_new_view(state: PbftState, now_ms: int) -> None:
     """Act once a quorum has requested the new view. If we are its leader, broadcast NEW-VIEW;
     otherwise, start the timeout within which its leader must do so.
@@ -223,6 +225,7 @@ def _maybe_start_new_view(state: PbftState, now_ms: int) -> None:
     if len(recent_changes) < state.quorum:
         return None
     state.view_timer.on_quorum_left_view(now_ms)
+    state.begin_term(now_ms)
     changes = [change for change in recent_changes if change.view == state.view]
     if len(changes) < state.quorum or state.leader != state.setup.node_id:
         return None
@@ -305,6 +308,8 @@ def enter_view(state: PbftState, new_view: NewView, now_ms: int) -> None:
     state.effects.append(ViewEntered(view))
     state.view_timer.on_view_entered(now_ms)
     state.rejoin_timer.on_view_entered(now_ms)
+    term = state.begin_term(now_ms)
+    state.view_timer.allow_full_term(term.started_ms)
     state.trace("new-view", view=view, tip=tip.rank if tip is not None else None)
     if tip is not None and tip.commits and tip.height > state.final_height:
         on_commit_certificate(state, tip, now_ms)
@@ -360,7 +365,7 @@ def on_status(state: PbftState, sender: NodeId, report: StatusReport, now_ms: in
     if state.active and sender_progress <= own_progress:
         _retransmit(state, sender)
     elif state.active and not report.active:
-        _maybe_leave_for_rejoin(state, sender, now_ms)
+        _maybe_complain_for_rejoin(state, sender, now_ms)
 
 
 def is_waiting_to_rejoin(state: PbftState, report: StatusReport) -> bool:
@@ -373,13 +378,13 @@ def is_waiting_to_rejoin(state: PbftState, report: StatusReport) -> bool:
     return is_waiting and report.active and report.view < state.view
 
 
-def _maybe_leave_for_rejoin(state: PbftState, sender: NodeId, now_ms: int) -> None:
-    """Change to the next view if `sender` has waited in a later one for long enough."""
+def _maybe_complain_for_rejoin(state: PbftState, sender: NodeId, now_ms: int) -> None:
+    """Ask for the next view if `sender` has waited in a later one for long enough."""
     if sender not in state.view_changes or not state.has_quorum_connected or not state.may_sign:
         return
     if state.rejoin_timer.record_report(sender, state.is_leader, now_ms):
         state.trace("rejoin", view=state.view, member=sender)
-        start_view_change(state, View(state.view + 1), now_ms)
+        complain(state, state.view, Cause.REJOIN)
 
 
 def _retransmit(state: PbftState, to: NodeId) -> None:

@@ -1,21 +1,21 @@
-"""The PBFT view timer, which decides when to start a view change because no block has become final.
+"""The PBFT view timer, which decides when to complain because no block has become final.
 
 The timer restarts with every final block, and the timeout doubles after each failed view, up to a
-maximum. It is never shorter than four average block intervals, so load alone does not cause view
-changes. An idle network produces an empty block every `idle_block_ms`, so a failed leader is always
-detected. The measured delay of links and disks can raise the timeout beyond its maximum.
+maximum. It is never shorter than four average block intervals. An idle network produces an empty
+block every `idle_block_ms`, so a failed leader is always detected. The measured delay of links and
+disks can raise the timeout beyond its maximum.
 
 A late tick means that this process was paused and not that the leader failed, so the timer is
 extended once by half the timeout. If the connection to the leader is lost, the timeout drops to a
 third of the base timeout.
 
-`consensus.pbft.view_change` performs the view change, and joins view changes that other validators
-started.
+`consensus.pbft.leader_term` covers a leader whose blocks become final while transactions wait.
 """
 
 from dataclasses import dataclass
 
 from tallystick.consensus.engine_api import Timing
+from tallystick.consensus.pbft.leader_term import WAITS_PER_TERM
 
 RESEND_MS_MIN = 150
 LATE_TICK_MS = 150
@@ -31,15 +31,17 @@ class ViewTimer:
     failed_views: int = 0
     """Number of consecutive views that produced no final block."""
     measured_block_time_ms: int = 0
-    """See `DelayMeasured`. A final block does not reset it, and the leader cannot influence it."""
+    """See `DelayMeasured`. A final block does not reset it."""
     has_refused_proposal: bool = False
     """True if we have refused the next block, so that waiting for slow links would not help."""
     _interval_ms: int = 0
     """Moving average of the interval between final blocks while transactions are pending."""
     _started_ms: int = 0
+    _earliest_timeout_ms: int = 0
     _due_from_ms: int | None = None
     _idle_allowance_ms: int = 0
     _is_running: bool = True
+    _has_expired: bool = False
     _was_extended: bool = False
     _suspect_until_ms: int | None = None
     _is_leader_disconnected: bool = False
@@ -61,9 +63,9 @@ class ViewTimer:
 
     def is_stuck(self, now_ms: int) -> bool:
         """Return True while the timer is stopped, or once half the timeout has passed. The measured
-        delay does not count, so that it never postpones a retransmission.
+        delay and a new term do not count, so that they never postpone a retransmission.
         """
-        deadline_ms = self.deadline_ms
+        deadline_ms = self._compute_deadline_ms(earliest_ms=0)
         return deadline_ms is None or deadline_ms - now_ms < self.timeout_ms - self._backoff_ms // 2
 
     @property
@@ -119,6 +121,12 @@ class ViewTimer:
         self._is_running, self._is_leader_disconnected = True, False
         self._restart(now_ms, 0)
 
+    def allow_full_term(self, term_started_ms: int) -> None:
+        """Give a leader that has opened its view time to take over, unless it disconnects. Its
+        predecessor could otherwise make it time out, by leaving it blocks to fetch.
+        """
+        self._earliest_timeout_ms = term_started_ms + WAITS_PER_TERM * self.timing.view_timeout_ms
+
     def on_quorum_connected(self, now_ms: int) -> None:
         """Restart the timer when a quorum is connected again."""
         if self._is_running:
@@ -128,7 +136,7 @@ class ViewTimer:
         """Stop the timer when this validator leaves a view. It stays stopped until a quorum has
         also left, so that this validator does not run ahead through views on its own.
         """
-        self._is_running = False
+        self._is_running, self._earliest_timeout_ms = False, 0
         self._restart(now_ms, 0)
 
     def on_quorum_left_view(self, now_ms: int) -> None:
@@ -153,10 +161,15 @@ class ViewTimer:
 
     @property
     def deadline_ms(self) -> int | None:
-        """The time at which the view times out, or None while the timer is stopped."""
-        if not self._is_running:
+        """The time at which the view times out, or None if the timer has stopped or expired."""
+        return self._compute_deadline_ms(self._earliest_timeout_ms)
+
+    def _compute_deadline_ms(self, earliest_ms: int) -> int | None:
+        if not self._is_running or self._has_expired:
             return None
-        wait_until_ms = self._started_ms + self._idle_allowance_ms + self.timeout_ms
+        wait_until_ms = max(
+            earliest_ms, self._started_ms + self._idle_allowance_ms + self.timeout_ms
+        )
         if self._suspect_until_ms is not None:
             return min(wait_until_ms, self._suspect_until_ms)
         return wait_until_ms
@@ -174,6 +187,12 @@ class ViewTimer:
             return False
         return True
 
+    def expire(self) -> None:
+        """Count the view as failed, and stop the timer until it is next restarted."""
+        if not self._has_expired:
+            self._has_expired = True
+            self.failed_views += 1
+
     def _restart(self, now_ms: int, idle_allowance_ms: int) -> None:
         """Restart the view timer, allowing the leader the given extra delay before its next block
         is due.
@@ -182,5 +201,6 @@ class ViewTimer:
             self._due_from_ms = now_ms
         self._started_ms, self._idle_allowance_ms = now_ms, idle_allowance_ms
         self._was_extended, self._suspect_until_ms = False, None
+        self._has_expired = False
         if self._is_leader_disconnected:
             self.on_leader_disconnected(now_ms + idle_allowance_ms)

@@ -26,7 +26,6 @@ from tallystick.consensus.engine_api import (
     BlockMade,
     BlockValidated,
     CaughtUp,
-    CensorshipDetected,
     Crypto,
     DelayMeasured,
     Effect,
@@ -41,6 +40,8 @@ from tallystick.consensus.engine_api import (
     RestoredState,
     Setup,
     Tick,
+    TransactionDelayed,
+    UpgradeOverdue,
     WorkWaiting,
 )
 from tallystick.consensus.raft import (
@@ -194,11 +195,11 @@ class Raft:
                 read_index_and_transfer.start_read(state, read_round, now_ms)
             case HandOver(new_leader):
                 read_index_and_transfer.start_leadership_transfer(state, new_leader, now_ms)
-            case CensorshipDetected(term, _, cannot=True):
+            case UpgradeOverdue(term, is_leader_unable=True):
                 read_index_and_transfer.force_election(state, term, now_ms)
             case DelayMeasured(block_time_ms):
                 state.election_timer.on_delay_measured(block_time_ms, now_ms)
-            case CensorshipDetected() | Tick():
+            case TransactionDelayed() | UpgradeOverdue() | Tick():
                 pass  # Raft assumes crash faults only, so leaders do not censor
             case _:
                 assert_never(event)

@@ -35,6 +35,17 @@ DASHBOARDS: Final = {
         ("Age of the oldest pending payment", "s", "tallystick_oldest_pending_seconds"),
         ("Time without voting", "s", "tallystick_not_voting_seconds"),
         ("View or term", "none", 'tallystick_view{tallystick="member"}'),
+        ("Terms by leader", "ops", f"max by (leader) ({_rate('leader_terms_total')})"),
+        (
+            "Complaints by leader",
+            "ops",
+            f"sum by (leader, cause) ({_rate('leader_complaints_total')})",
+        ),
+        (
+            "Transactions by leader",
+            "ops",
+            f"max by (leader) ({_rate('leader_transactions_total')})",
+        ),
         ("Queued payments", "short", "max by (asset) (tallystick_queued_payments)"),
         ("Disk sync, 99th percentile", "s", _percentile("sync_seconds", 99, "node")),
         ("Free disk space", "bytes", "tallystick_disk_free_bytes"),

@@ -39,11 +39,11 @@ NODE_ALARMS: Final = (
     AlertRule(
         "PaymentsDelayed",
         Severity.PAGE,
-        "tallystick_oldest_pending_seconds > 20",
-        30,
+        "tallystick_oldest_pending_seconds > 3",
+        0,
         "Payments at {{ $labels.node }} are not becoming final in time",
-        "The oldest has been pending for {{ $value | humanizeDuration }}. Run "
-        "`tallystick why-stalled` for details.",
+        "The oldest has been pending for {{ $value | humanizeDuration }}. Instant payments "
+        "expire after eight seconds. Compare the leaders on the network dashboard.",
     ),
     AlertRule(
         "ValidatorNotVoting",
@@ -102,7 +102,7 @@ NODE_ALARMS: Final = (
         0,
         "The network {{ $labels.network }} is changing leaders repeatedly",
         "The view number has increased by {{ $value | humanize }} in the last ten minutes. "
-        "Each change pauses finality for about a second.",
+        "The network is overloaded, or a validator is faulty.",
     ),
     AlertRule(
         "MemberAccused",

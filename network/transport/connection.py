@@ -19,6 +19,7 @@ from tallystick.network.handshake import (
     CHANNELS,
     HELLO_SECONDS_MAX,
     KEEPALIVE_SECONDS,
+    SUBPROTOCOL,
     Hello,
     Refusal,
     decode_session_frame,
@@ -50,7 +51,7 @@ _log = structlog.get_logger("link")
 class PeerSink(Protocol):
     """Receives peer frames and events. Called on the event loop thread, never after `stop`."""
 
-    def on_peer_up(self, peer: NodeId) -> None: ...
+    def on_peer_up(self, peer: NodeId, is_legacy: bool) -> None: ...
 
     def on_peer_down(self, peer: NodeId) -> None: ...
 
@@ -84,6 +85,13 @@ class PeerConnection:
         self._close_reason: str | None = None
         self._busy_ms = 0
         """How long the reader has worked since it last yielded."""
+
+    @property
+    def is_legacy(self) -> bool:
+        """True if the peer has not agreed to `SUBPROTOCOL`."""
+        if isinstance(self._socket, web.WebSocketResponse):
+            return self._socket.ws_protocol != SUBPROTOCOL
+        return self._socket.protocol != SUBPROTOCOL
 
     def send(self, frame: bytes, promise: bool) -> None:
         """Queue a frame. Closes the connection if a frame that must not be dropped does not fit."""

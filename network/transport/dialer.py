@@ -87,11 +87,13 @@ async def connect(
     port: int,
     path: str = PATH,
     message_bytes_max: int = bounds.FRAME_BYTES_MAX,
+    subprotocols: tuple[str, ...] = (),
 ) -> ClientWebSocketResponse[bool]:
     """Open a WebSocket to `host` and `port`. Raises `ClientError`, `OSError` or `TimeoutError`."""
     async with asyncio.timeout(SLOW_DIAL_SECONDS_MAX):
         return await session.ws_connect(
             f"wss://{HostPort(host, port)}{path}",
+            protocols=subprotocols,
             max_msg_size=message_bytes_max + 1,
             heartbeat=HEARTBEAT_SECONDS,
             autoping=False,

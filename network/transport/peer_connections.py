@@ -35,6 +35,7 @@ from tallystick.common.background_tasks import start_background_task
 from tallystick.common.errors import OperationalError, require_present
 from tallystick.network.handshake import (
     HEARTBEAT_SECONDS,
+    SUBPROTOCOL,
     Hello,
     Role,
     compute_backoff_ms,
@@ -395,7 +396,7 @@ class PeerConnections:
     async def _connect(self, session: ClientSession, peer: Peer) -> ClientWebSocketResponse[bool]:
         """Open a WebSocket to a peer, and record it if the peer reports this node's removal."""
         try:
-            return await connect(session, peer.host, peer.port)
+            return await connect(session, peer.host, peer.port, subprotocols=(SUBPROTOCOL,))
         except WSServerHandshakeError as error:
             if error.status == web.HTTPGone.status_code and not self._has_ever_connected:
                 self.removal_reported_by.add(peer.node)
@@ -484,6 +485,7 @@ class PeerConnections:
             raise web.HTTPTooManyRequests(text="too many invalid messages or connections")
         socket = web.WebSocketResponse(
             timeout=CLOSE_SECONDS_MAX,
+            protocols=(SUBPROTOCOL,),
             heartbeat=HEARTBEAT_SECONDS,
             max_msg_size=bounds.FRAME_BYTES_MAX + 1,
             autoping=False,
@@ -549,7 +551,7 @@ class PeerConnections:
             self._notify_peer_down(node)
         self._connections[node] = connection
         if self._sink is not None and self._is_validator(node):
-            self._sink.on_peer_up(node)
+            self._sink.on_peer_up(node, connection.is_legacy)
 
     def _notify_peer_down(self, node: NodeId) -> None:
         if self._sink is not None and self._is_validator(node):

@@ -30,8 +30,6 @@ class AfterSyncWork(Struct):
     """The engine's own `after_sync` messages, to be delivered back to it."""
     received: list[tuple[BodyId, ...]] = []
     """Batches of our clients' transactions that the step makes durable."""
-    started_ms: int = 0
-    """When the step began, before it executed any block."""
 
 
 class Step(Struct):

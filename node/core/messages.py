@@ -56,7 +56,15 @@ class AttachedPayments(Struct, array_like=True, frozen=True, forbid_unknown_fiel
     """The body id of each payment's attestation, and the payment."""
 
 
-BodyMessage: TypeAlias = Forward | Held | BodiesRequest | BodiesResponse | AttachedPayments
+class Probe(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=6):
+    """Measures a round trip (`node.core.round_trip`). A reply repeats the request's `sent_ms`."""
+
+    sent_ms: U64
+    is_reply: bool
+
+
+TransactionMessage: TypeAlias = Forward | Held | BodiesRequest | BodiesResponse | AttachedPayments
+BodyMessage: TypeAlias = TransactionMessage | Probe
 BODY_MESSAGE: Codec[BodyMessage] = Codec(BodyMessage, bytes_max=bounds.BODIES_FRAME_BYTES_MAX)
 
 

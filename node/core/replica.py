@@ -13,7 +13,7 @@ from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.frames import Channel, unpack
 from tallystick.network.wire.genesis import Genesis
-from tallystick.network.wire.ids import Link, NodeId
+from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.keys import verify_vote
 from tallystick.node.core import epoch_change, events, recovery
 from tallystick.node.core.block_time import WallClockTracker
@@ -24,9 +24,12 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_data import get_block_content
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.speculative_state import Layer
+from tallystick.node.core.legacy_probes import unwrap_legacy_probe
 from tallystick.node.core.mempool.batch_forwarder import RESEND_MS
 from tallystick.node.core.mempool.intake import Intake
+from tallystick.node.core.mempool.pending_age import PendingAge
 from tallystick.node.core.mempool.prechecks import create_mempool
+from tallystick.node.core.messages import BODY_MESSAGE, Probe
 from tallystick.node.core.outage_timers import StallTimes
 from tallystick.node.core.peers import Peers
 from tallystick.node.core.ports import GuardRecord, SelectKeys, Store, VerifyVote, VoteSigner
@@ -34,7 +37,7 @@ from tallystick.node.core.progress_monitor import ProgressMonitor
 from tallystick.node.core.proposals.block_builder import BlockBuilder
 from tallystick.node.core.proposals.leader_monitor import LeaderMonitor
 from tallystick.node.core.proposals.validation import ProposalValidator
-from tallystick.node.core.round_trip import RoundTripMeter, is_round_trip_message
+from tallystick.node.core.round_trip import RoundTripMeter
 from tallystick.node.core.status import NodeStatus
 from tallystick.node.core.status_report import build_node_status, report_clock_skew
 from tallystick.node.core.sync.catch_up import CatchUp
@@ -80,7 +83,8 @@ class Replica:
         self._evidence = EvidenceStore(store)
         self.reads = QuorumReads(now_ms)
         self.peers = Peers()
-        self._progress = ProgressMonitor(pool, self.ledger.height)
+        self._pending_age = PendingAge(pool)
+        self._progress = ProgressMonitor(self._pending_age, self.ledger.height)
         self.round_trips = RoundTripMeter(self.peers)
         self.select_keys: SelectKeys = lambda _: self.checkpoints.signer
         """Called at each epoch change, before anything is signed in the new epoch."""
@@ -128,7 +132,6 @@ class Replica:
             step.merge_postponed_writes()
             token = self._token = self._token + 1
             self._store.stage(step.pairs)
-            step.durable.started_ms = now_ms
             self._after_sync_work[token] = step.durable
             self.stall_times.on_write_started(now_ms)
         self._quiet_until_ms = self._next_wake_ms()
@@ -146,8 +149,9 @@ class Replica:
         self.peers.set_members(member_ids)
         setup = recovery.build_engine_setup(ledger, self.node_id)
         self._engine = create_engine(ledger.genesis.engine, setup, self._crypto, restored, now_ms)
-        self.leader_monitor = LeaderMonitor(self._engine, self.intake, self.peers, self.round_trips)
-        self.censorship_detector = self.leader_monitor.censorship_detector
+        self.leader_monitor = LeaderMonitor(
+            self._engine, self.intake, self._pending_age, self.round_trips
+        )
 
     def _switch_epoch(self, now_ms: int) -> None:
         """Replace the consensus engine once an epoch's last block is final. The new engine starts
@@ -167,7 +171,7 @@ class Replica:
         self._report_delay(now_ms)
         for peer in self.peers.members:
             self.stall_times.on_peer_up(peer)
-            self._drive_engine(engine_api.PeerUp(peer), now_ms)
+            self._drive_engine(engine_api.PeerUp(peer, peer in self.peers.legacy), now_ms)
         self._drive_engine(engine_api.Tick(), now_ms)
 
     @property
@@ -192,7 +196,6 @@ class Replica:
                 return self._on_persisted(token, now_ms)
             case events.BodiesChecked(token, results):
                 if not self._catch_up_channel.on_checked(token, results, now_ms):
-                    self.leader_monitor.verification.record_verified(results)
                     self.intake.on_checked(token, results, now_ms, self._step)
             case events.Submit():
                 self._on_submit((event,), now_ms)
@@ -210,8 +213,8 @@ class Replica:
             case events.ClockSet(ahead_ms):
                 self.clock.ahead_ms = ahead_ms
                 self._retry_validation(now_ms)
-            case events.PeerUp(peer):
-                self._on_peer_up(peer, now_ms)
+            case events.PeerUp(peer, is_legacy):
+                self._on_peer_up(peer, is_legacy, now_ms)
             case events.PeerDown(peer):
                 self.peers.on_disconnected(peer)
                 if peer in self.ledger.members:
@@ -241,7 +244,7 @@ class Replica:
             self._pending_counts = counts
             self._drive_engine(engine_api.WorkWaiting(*counts), now_ms)
             self.leader_monitor.schedule_reminder(now_ms)
-        self.leader_monitor.verification.record_activity(self.intake.checks.is_verifying, now_ms)
+        self._pending_age.record_arrivals(now_ms)
         self.intake.members.relay_proposed(now_ms, self._step)
         if batches.forwarding.outgoing:
             batches.flush(now_ms, self._step)
@@ -275,13 +278,16 @@ class Replica:
         if now_ms >= self._next_resend_ms:
             self._next_resend_ms = now_ms + RESEND_MS
             arrivals, self._arrivals_at_resend = self._arrivals_at_resend, self.pool.arrival_count
-            if censorship := self.leader_monitor.resend_and_check(arrivals, now_ms, self._step):
-                self._drive_engine(censorship, now_ms)
+            self.leader_monitor.resend_and_probe(arrivals, now_ms, self._step)
+            if (overdue := self.leader_monitor.detect_overdue_upgrade(now_ms)) is not None:
+                self._drive_engine(overdue, now_ms)
             self._report_delay(now_ms)
             self._batches.sweep(arrivals, self.proposal_validator.list_needed_ids(), self._step)
             self._catch_up_channel.server.snapshots.close_idle_snapshots(now_ms)
             self._progress.sample(self.ledger.height, self.is_voter, now_ms)
             report_clock_skew(self.clock, self.ledger, now_ms, self._step)
+        if (delay := self.leader_monitor.detect_delay(now_ms)) is not None:
+            self._drive_engine(delay, now_ms)
 
     def _report_delay(self, now_ms: int) -> None:
         self._drive_engine(engine_api.DelayMeasured(self.round_trips.block_time_ms), now_ms)
@@ -292,12 +298,12 @@ class Replica:
         if (event := self._try_finalize_locally(now_ms)) is not None:
             self._drive_engine(event, now_ms)
 
-    def _on_peer_up(self, peer: NodeId, now_ms: int) -> None:
-        self.peers.on_connected(peer)
+    def _on_peer_up(self, peer: NodeId, is_legacy: bool, now_ms: int) -> None:
+        self.peers.on_connected(peer, is_legacy)
         self.round_trips.on_peer_connected(peer)
         self.stall_times.on_peer_up(peer)
         if peer in self.ledger.members:
-            self._drive_engine(engine_api.PeerUp(peer), now_ms)
+            self._drive_engine(engine_api.PeerUp(peer, peer in self.peers.legacy), now_ms)
             pool = self.pool
             self.intake.members.resend_oldest(peer, pool.arrival_count, len(pool), self._step)
         self.checkpoints.on_peer_up(peer, self._step)
@@ -305,8 +311,6 @@ class Replica:
     def _on_persisted(self, token: int, now_ms: int) -> bool:
         durable = self._after_sync_work.pop(token)
         self.stall_times.on_write_durable(now_ms, bool(self._after_sync_work))
-        if durable.own:
-            self.leader_monitor.record_vote_time(now_ms - durable.started_ms)
         for ids in durable.received:
             self._batches.on_received(ids, self._step)
         had_effects = [
@@ -330,19 +334,24 @@ class Replica:
                 pass  # a non-voter processes only final blocks
             elif channel is Channel.CONSENSUS:
                 return self._drive_engine(engine_api.MessageReceived(peer, payload), now_ms)
-            elif channel is Channel.BODIES and is_round_trip_message(payload):
-                quorum = self.ledger.members.quorum
-                if self.round_trips.on_message(peer, payload, quorum, now_ms, self._step):
-                    self.leader_monitor.on_probe(peer, self._step)
-                self._report_delay(now_ms)
             elif channel is Channel.BODIES:
-                missing_bodies = self.proposal_validator.missing_bodies
-                self.intake.members.on_frame(peer, payload, missing_bodies, now_ms, self._step)
+                self._on_body_frame(peer, payload, now_ms)
             elif channel is Channel.CHECKPOINTS:
                 self.checkpoints.on_share(peer, payload, self._step)
         except Refused as error:
             self._step.trace("peer-garbage", peer=peer, reason=error.reason.code)
         return True
+
+    def _on_body_frame(self, peer: NodeId, payload: bytes, now_ms: int) -> None:
+        message = BODY_MESSAGE.decode(payload)
+        if peer in self.peers.legacy:
+            message = unwrap_legacy_probe(message)
+        if isinstance(message, Probe):
+            self.round_trips.on_probe(peer, message, self.ledger.members.quorum, now_ms, self._step)
+            self._report_delay(now_ms)
+        else:
+            missing_bodies = self.proposal_validator.missing_bodies
+            self.intake.members.on_message(peer, message, missing_bodies, now_ms, self._step)
 
     def _on_blocks_fetched(self, applied_blocks: list[Layer], now_ms: int) -> None:
         self._on_blocks_final(applied_blocks, now_ms, voted=False)
@@ -400,7 +409,8 @@ class Replica:
                 return self.proposal_validator.validate(effect, now_ms, step)
             case engine_api.Final(block, certificate):
                 self._progress.has_voted = True
-                return self._apply_final_block(block.link, certificate, now_ms)
+                layer = self.ledger.apply(block.link, certificate)
+                self._on_blocks_final([layer], now_ms, voted=True)
             case engine_api.CacheBlock(block):
                 self.proposal_validator.cache(block.link, get_block_content(block), needed=False)
             case engine_api.MakeBlock():
@@ -413,11 +423,7 @@ class Replica:
             case engine_api.EpochAhead(sender):
                 self.catch_up.on_peer_ahead(sender, now_ms)
             case engine_api.ViewEntered():
-                self.proposal_validator.on_view_entered()
-                self.intake.upgrades.requeue_proposed()
-                self.catch_up.on_view_entered(now_ms)
-                self.leader_monitor.on_view_entered(now_ms)
-                self._step.trace("pool-put-back", waiting=len(self.pool))
+                self._on_view_entered(now_ms)
             case engine_api.ReportEvidence(evidence):
                 self._evidence.add(evidence, step)
             case engine_api.Anomaly(alert, halt):
@@ -429,11 +435,20 @@ class Replica:
                 assert_never(effect)
         return None
 
+    def _on_view_entered(self, now_ms: int) -> None:
+        self.proposal_validator.on_view_entered()
+        self.intake.upgrades.requeue_proposed()
+        if self.ledger.genesis.engine == "pbft":
+            leader = self._engine.status().leader
+            self.proposal_validator.ask_previous_leaders_last(leader, self.peers.members)
+            self.catch_up.on_view_entered(leader, now_ms)
+        self.leader_monitor.restart_reminder(now_ms)
+        self._step.trace("pool-put-back", waiting=len(self.pool))
+
     def _on_behind(self, certificate: Certificate, now_ms: int) -> engine_api.Event | None:
         if not self.catch_up.is_behind:
             self.stall_times.behind_since_ms = now_ms
         self.catch_up.set_target(certificate, now_ms)
-        self.leader_monitor.certified_height = certificate.height
         return self._try_finalize_locally(now_ms)
 
     def _try_finalize_locally(self, now_ms: int) -> engine_api.Event | None:
@@ -448,23 +463,9 @@ class Replica:
         self._on_blocks_final(self.ledger.finalize_up_to(target), now_ms, voted=True)
         return engine_api.CaughtUp(target)
 
-    def _apply_final_block(
-        self, block_hash: Link, certificate: Certificate, now_ms: int
-    ) -> engine_api.Event | None:
-        """Apply a block that votes have finalized. Return a censorship event for the engine if the
-        leader has skipped pending payments too often.
-        """
-        layer = self.ledger.layers[block_hash]
-        served = self.censorship_detector.find_served_banks(layer.bodies, layer.changes.work)
-        self._on_blocks_final([self.ledger.apply(block_hash, certificate)], now_ms, voted=True)
-        if served is None:
-            return None
-        return self.censorship_detector.detect_censorship(served, self._engine)
-
     def _on_blocks_final(self, layers: list[Layer], now_ms: int, *, voted: bool) -> None:
         for layer in layers:
             self.clock.on_block_final(layer.header.time_ms, now_ms, voted=voted)
-            self.leader_monitor.on_block_final(layer)
             self.intake.on_final(layer, self._step)
             self.leader_monitor.restart_reminder(now_ms)
             self.reader.cache_block(layer)
@@ -487,6 +488,7 @@ class Replica:
         deadlines = (
             self._next_resend_ms,
             self.leader_monitor.reminder_ms,
+            self.leader_monitor.age_check_ms,
             self._batches.forwarding.deadline_ms,
             self.reads.deadline_ms if self.reads.has_waiting_readers else None,
             # only if there is a peer to ask

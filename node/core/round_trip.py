@@ -2,12 +2,12 @@
 the leader's behaviour.
 
 A probe and its reply each wait for their sender's disk, like a vote. Honest validators are a quorum
-by themselves, so malicious ones cannot lengthen the result. It affects only timeouts.
+by themselves, so malicious ones cannot lengthen the result by answering late. A leader can lengthen
+single results by keeping the others busy, so its term depends on the shortest one.
 
-Both travel as a `Held` message whose batch is a label and a number. Release 0.4.0 ignores a `Held`
-for an unknown batch, but bans a peer that sends an unknown message type. Such a validator
-votes without answering, so the replies may depend on a slow validator that blocks do not need. A
-connected validator therefore counts as answering at once until it is known to support probes.
+A validator of release 0.4.0 votes without answering, so the replies may depend on a slow validator
+that blocks do not need. A legacy peer therefore counts as answering at once until it is known to
+support probes.
 """
 
 from collections import deque
@@ -17,7 +17,8 @@ from typing import Final
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.effect_collector import Step
-from tallystick.node.core.messages import BODY_MESSAGE, Held
+from tallystick.node.core.legacy_probes import wrap_legacy_probe
+from tallystick.node.core.messages import BODY_MESSAGE, Probe
 from tallystick.node.core.peers import Peers
 
 ROUND_TRIPS_PER_BLOCK: Final = 3
@@ -29,27 +30,14 @@ ROUND_TRIP_MS_MAX: Final = 60_000
 HARMLESS_MS_MAX: Final = 333
 """A round trip up to this long cannot raise the default timeout, so it counts whoever answered."""
 
-SAMPLE_COUNT: Final = 3
-"""The longest of this many round trips counts, because the duration of a sync varies widely."""
+TIMEOUT_SAMPLE_COUNT: Final = 3
+"""Timeouts follow the longest of this many round trips, because syncs vary widely in duration."""
+
+TERM_SAMPLE_COUNT: Final = 5
+"""A leader's term follows the shortest of this many round trips."""
 
 REPLY_INTERVAL_MS_MIN: Final = 250
 """The minimum interval between replies to one peer. Each costs a sync."""
-
-_LABEL: Final = b"tallystick/round-trip/1"
-_PROBE: Final = _LABEL + b"?"
-_REPLY: Final = _LABEL + b"!"
-
-
-def _encode_message(batch: bytes) -> bytes:
-    return BODY_MESSAGE.encode(Held(batch, bytes(64)))
-
-
-_PREFIX: Final = _encode_message(_PROBE + bytes(8)).partition(_LABEL)[0] + _LABEL
-
-
-def is_round_trip_message(payload: bytes) -> bool:
-    """Return whether a payload of the transaction channel is a probe or a reply to one."""
-    return payload.startswith(_PREFIX)
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,20 +66,27 @@ class RoundTripMeter:
     """The validators that have sent a probe or a reply since they connected."""
     _responders: dict[int, dict[NodeId, int]] = field(default_factory=dict)
     """The delay of each validator's reply to each open probe, by the time at which it was sent."""
-    _samples: deque[_Sample] = field(default_factory=lambda: deque(maxlen=SAMPLE_COUNT))
+    _samples: deque[_Sample] = field(default_factory=lambda: deque(maxlen=TERM_SAMPLE_COUNT))
     _sampled_ms: int = 0
     _next_reply_ms: dict[NodeId, int] = field(default_factory=dict)
 
     @property
     def block_time_ms(self) -> int:
         """How long an honest leader may need to make a payment final, or 0 if it is unknown."""
-        round_trip_ms = max((sample.round_trip_ms for sample in self._samples), default=0)
-        return ROUND_TRIPS_PER_BLOCK * round_trip_ms
+        samples = list(self._samples)[-TIMEOUT_SAMPLE_COUNT:]
+        return ROUND_TRIPS_PER_BLOCK * max((sample.round_trip_ms for sample in samples), default=0)
+
+    @property
+    def shortest_ms(self) -> int:
+        """The shortest recent round trip, or 0 if too few have been measured."""
+        if len(self._samples) < TERM_SAMPLE_COUNT:
+            return 0
+        return min(sample.round_trip_ms for sample in self._samples)
 
     @property
     def silent_peers(self) -> set[NodeId]:
         """The connected validators that are not known to support probes."""
-        return set(self.peers.members) - self._supporting_peers
+        return self.peers.legacy.intersection(self.peers.members) - self._supporting_peers
 
     def on_peer_connected(self, peer: NodeId) -> None:
         self._supporting_peers.discard(peer)  # it may have been downgraded
@@ -103,32 +98,33 @@ class RoundTripMeter:
             self._samples.clear()
         self._forget_probes(oldest_ms)
         self._responders[now_ms] = {}
-        step.send_after_sync(Channel.BODIES, _encode_message(_PROBE + now_ms.to_bytes(8, "big")))
+        for peer in self.peers.members:
+            self._send(Probe(now_ms, is_reply=False), peer, step)
 
-    def on_message(
-        self, sender: NodeId, payload: bytes, quorum: int, now_ms: int, step: Step
-    ) -> bool:
-        """Count a reply, or answer a probe and return True. Raises `Refused` on a bad payload."""
-        message = BODY_MESSAGE.decode(payload)
-        if not isinstance(message, Held):
-            return False
+    def on_probe(self, sender: NodeId, probe: Probe, quorum: int, now_ms: int, step: Step) -> None:
+        """Count a reply, or answer a request."""
         self._supporting_peers.add(sender)
         for sample in self._samples:
             sample.silent_peers.discard(sender)
-        kind, number = message.batch[:-8], message.batch[-8:]
-        sent_ms = int.from_bytes(number, "big")
-        if kind == _PROBE and now_ms >= self._next_reply_ms.get(sender, 0):
+        if probe.is_reply:
+            self._record_reply(sender, probe.sent_ms, quorum, now_ms)
+        elif now_ms >= self._next_reply_ms.get(sender, 0):
             self._next_reply_ms[sender] = now_ms + REPLY_INTERVAL_MS_MIN
-            step.send_after_sync(Channel.BODIES, _encode_message(_REPLY + number), sender)
-            return True
-        if kind == _REPLY and sent_ms in self._responders:
-            delays_ms = self._responders[sent_ms]
-            delays_ms.setdefault(sender, min(now_ms - sent_ms, ROUND_TRIP_MS_MAX))
-            if len(delays_ms) + 1 >= quorum:
-                self._samples.append(_Sample(sorted(delays_ms.values()), self.silent_peers))
-                self._sampled_ms = now_ms
-                self._forget_probes(sent_ms)
-        return False
+            self._send(Probe(probe.sent_ms, is_reply=True), sender, step)
+
+    def _record_reply(self, sender: NodeId, sent_ms: int, quorum: int, now_ms: int) -> None:
+        delays_ms = self._responders.get(sent_ms)
+        if delays_ms is None:
+            return
+        delays_ms.setdefault(sender, min(now_ms - sent_ms, ROUND_TRIP_MS_MAX))
+        if len(delays_ms) + 1 >= quorum:
+            self._samples.append(_Sample(sorted(delays_ms.values()), self.silent_peers))
+            self._sampled_ms = now_ms
+            self._forget_probes(sent_ms)
+
+    def _send(self, probe: Probe, peer: NodeId, step: Step) -> None:
+        message = wrap_legacy_probe(probe) if peer in self.peers.legacy else probe
+        step.send_after_sync(Channel.BODIES, BODY_MESSAGE.encode(message), peer)
 
     def _forget_probes(self, until_ms: int) -> None:
         self._responders = {

@@ -65,7 +65,7 @@ def build_node_status(
         link=ledger.link,
         state_root=ledger.state.root,
         block_time_ms=ledger.time_ms,
-        pool_size=len(progress.pool),
+        pool_size=len(validator.pool),
         oldest_pending_ms=progress.oldest_pending_ms,
         not_voting_ms=progress.not_voting_ms,
         is_view_active=engine.active,

@@ -17,6 +17,7 @@ from prometheus_client.registry import Collector
 
 from tallystick.node.core.effects import TraceEvent
 from tallystick.node.runtime.disk_writer import GroupCommit
+from tallystick.node.runtime.leader_metrics import LeaderMetrics
 from tallystick.node.runtime.signature_workers import CheckCounters
 from tallystick.server.process.log_setup import LOG
 from tallystick.server.process.metrics import ProcessMetrics
@@ -50,6 +51,7 @@ class Telemetry:
             lambda: LOG.dropped,
             kind="counter",
         )
+        self._leaders = LeaderMetrics(self.registry)
         self._batches_written = self._counter("batches", "Write batches persisted to disk.")
         self._syncs = Histogram(
             "tallystick_sync_seconds",
@@ -95,9 +97,8 @@ class Telemetry:
             self.watch(name, documentation, read, kind="counter")
 
     def on_trace(self, event: TraceEvent) -> None:
-        """Count the settled and rejected transactions in a block's trace event. Other events are
-        ignored.
-        """
+        """Count the transactions, terms and complaints that a trace event reports."""
+        self._leaders.on_trace(event)
         settled = event.facts.get("settled")
         if isinstance(settled, int):
             self._settled.inc(settled)

@@ -13,14 +13,15 @@ specification. Recovery and liveness are left to the simulator.
 from dataclasses import dataclass
 from random import Random
 
-from tallystick.consensus.engine_api import Tick, ValidationResult
+from tallystick.consensus.engine_api import MessageReceived, Tick, ValidationResult
+from tallystick.consensus.pbft.messages import MESSAGE, Complaint
 from tallystick.consensus.raft import Raft
 from tallystick.network.wire.ids import NodeId
 from tests.scenarios import byzantine_messages
 from tests.scenarios.harness import ConsensusHarness, InFlightMessage, InvariantViolation, require
 
 EPOCHS = 40
-BYZANTINE_MESSAGE_KINDS = ("prepare", "commit", "proposal", "view-change", "new-view")
+BYZANTINE_MESSAGE_KINDS = ("prepare", "commit", "proposal", "complaint", "view-change", "new-view")
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,6 +148,17 @@ class Exploration:
                 cluster.wake(node)
                 if rng.random() < 0.5:
                     cluster.feed(node, Tick())
+                if cluster.kind == "pbft" and rng.random() < 0.8:
+                    self._echo_complaint(node)
+
+    def _echo_complaint(self, node: NodeId) -> None:
+        """Let a validator that has complained leave its view alone, as release 0.5.0 does. Safety
+        must not depend on who has really complained.
+        """
+        view = self.cluster.members[node].engine._state.complaints.get(node)
+        if view is not None:
+            for peer in self.cluster.ids:
+                self.cluster.feed(node, MessageReceived(peer, MESSAGE.encode(Complaint(0, view))))
 
     def _change_partition(self) -> None:
         cluster, rng = self.cluster, self.rng

@@ -32,8 +32,6 @@ from tallystick.network.wire.ids import Height, NodeId, View
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.ledger import ledger, schema
 from tallystick.node.core.mempool import prechecks
-from tallystick.node.core.mempool.resending import ResendCoverage
-from tallystick.node.core.proposals import censorship_detection
 from tallystick.node.core.replica import Replica
 from tests.explorer import planted_bugs
 from tests.mutants.killers import make_scenario_killer, make_seed_killer, make_test_killer
@@ -49,7 +47,7 @@ from tests.unit.consensus.raft import test_rollback_check as test_raft_rollback
 from tests.unit.contracts import test_state_machine
 from tests.unit.node.core import test_raft_epochs, test_raft_ledger
 from tests.unit.node.core.mempool import test_bank_quota
-from tests.unit.node.core.proposals import test_censorship_detection, test_validation
+from tests.unit.node.core.proposals import test_validation
 
 # -- Raft ------------------------------------------------------------------------------------------
 
@@ -435,31 +433,6 @@ def blocks_are_not_counted(patch: pytest.MonkeyPatch) -> None:
         return None if error is RejectReason.BLOCK_TOO_LARGE else error
 
     patch.setattr(ledger, "check_block", check_block_ignoring_size)
-
-
-@mutant(make_test_killer(test_censorship_detection.test_leader_censoring_one_bank_is_replaced))
-def censoring_leader_stays(patch: pytest.MonkeyPatch) -> None:
-    """Disable censorship detection, so that a leader can fill its blocks with favoured payments
-    (P28).
-    """
-    patch.setattr(censorship_detection.CensorshipDetector, "find_served_banks", lambda *_: None)
-
-
-@mutant(
-    make_test_killer(
-        test_censorship_detection.test_transaction_counts_as_censored_only_after_leader_could_receive_it
-    )
-)
-def unforwarded_payments_count_against_leader(patch: pytest.MonkeyPatch) -> None:
-    """Count payments that were never forwarded against the leader, so that withholding a payment
-    from it forces a view change (P28).
-    """
-    original = censorship_detection.CensorshipDetector.record_resend
-    patch.setattr(
-        censorship_detection.CensorshipDetector,
-        "record_resend",
-        lambda state, _: original(state, ResendCoverage(state.pool.arrival_count)),
-    )
 
 
 @mutant(make_test_killer(test_bank_quota.test_forged_copies_do_not_delay_genuine_payment))

@@ -1,10 +1,9 @@
-"""Mutants for equivocation evidence and censorship detection. They accuse an honest validator, or
-break the censorship bound.
+"""Mutants for equivocation evidence, which accuse an honest validator.
 
 They are registered in `planted`, and its rules apply.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -18,12 +17,10 @@ from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import Epoch, View
 from tallystick.network.wire.vote_signing import Phase
-from tallystick.node.core.proposals import censorship_detection, waiting_time
 from tests.mutants.killers import make_test_killer
 from tests.mutants.planted import MUTANTS, mutant
 from tests.unit.consensus.accountability import test_equivocation_evidence
 from tests.unit.network.proofs import test_equivocation, test_equivocation_file
-from tests.unit.node.core.proposals import test_censorship_detection, test_waiting_time
 
 # -- evidence --------------------------------------------------------------------------------------
 
@@ -188,120 +185,6 @@ def identical_statements_count_as_evidence(patch: pytest.MonkeyPatch) -> None:
                 raise
 
     patch.setattr(evidence, "check_evidence", check_evidence)
-
-
-# -- the censorship bound --------------------------------------------------------------------------
-
-Count = Callable[[censorship_detection.CensorshipDetector, Mapping[int, int]], int | None]
-
-
-def _wrap_fairness_count(
-    patch: pytest.MonkeyPatch, wrapper: Callable[[Count, Any, Any], int | None]
-) -> None:
-    original: Any = censorship_detection.CensorshipDetector.count_unfair_block
-    patch.setattr(
-        censorship_detection.CensorshipDetector,
-        "count_unfair_block",
-        lambda state, served: wrapper(original, state, served),
-    )
-
-
-@mutant(
-    make_test_killer(
-        test_censorship_detection.test_including_banks_transaction_resets_censorship_count
-    )
-)
-def service_pays_nothing(patch: pytest.MonkeyPatch) -> None:
-    """Never reset a bank's count of unfair blocks, so that an honest leader is replaced after 16 in
-    total (P28).
-    """
-
-    def count(original: Count, at: Any, served: Any) -> int | None:
-        before = dict(at._unfair_counts)
-        result = original(at, served)
-        for bank, unfair_count in at._unfair_counts.items():
-            at._unfair_counts[bank] = max(unfair_count, before.get(bank, 0))
-        return result
-
-    _wrap_fairness_count(patch, count)
-
-
-@mutant(make_test_killer(test_censorship_detection.test_new_view_resets_censorship_count))
-def next_leader_inherits_the_count(patch: pytest.MonkeyPatch) -> None:
-    """Keep the count of unfair blocks across views, so that a censor's successor is replaced
-    immediately (P28).
-    """
-
-    def view_entered(state: censorship_detection.CensorshipDetector) -> None:
-        state._resends = ()
-
-    patch.setattr(censorship_detection.CensorshipDetector, "on_view_entered", view_entered)
-
-
-@mutant(
-    make_test_killer(test_censorship_detection.test_censorship_is_reported_only_beyond_block_limit),
-    make_test_killer(test_censorship_detection.test_leader_censoring_one_bank_is_replaced),
-)
-def payments_of_the_leaders_own_bank_are_service(patch: pytest.MonkeyPatch) -> None:
-    """Count any non-empty block as fair to all banks, so that a censor stays leader by including
-    its own payments (P28).
-    """
-
-    def count(original: Count, at: Any, served: Any) -> int | None:
-        return original(at, dict.fromkeys(at.pool.oldest_by_bank(), 0) if served else served)
-
-    _wrap_fairness_count(patch, count)
-
-
-@mutant(make_test_killer(test_waiting_time.test_later_payments_excuse_only_a_limited_wait))
-def later_payments_count_as_service(patch: pytest.MonkeyPatch) -> None:
-    """Count a bank's later payments as service, so that its oldest payment can wait forever
-    (P28).
-    """
-    patch.setattr(waiting_time, "ANNOUNCEMENT_ROUNDS", 10**9)
-
-
-@mutant(
-    make_test_killer(
-        test_censorship_detection.test_expired_transaction_does_not_reset_censorship_count
-    )
-)
-def expired_payments_count_as_service(patch: pytest.MonkeyPatch) -> None:
-    """Reset the count when a payment expires, so that a censor only has to wait for the deadline
-    (P28).
-    """
-    oldest_ids: dict[int, bytes] = {}
-
-    def count(original: Count, at: Any, served: Any) -> int | None:
-        for bank, (oldest, _) in at.pool.oldest_by_bank().items():
-            if oldest_ids.get(bank) != oldest:
-                at._unfair_counts.pop(bank, None)
-            oldest_ids[bank] = oldest
-        return original(at, served)
-
-    _wrap_fairness_count(patch, count)
-
-
-@mutant(
-    make_test_killer(test_censorship_detection.test_censorship_is_reported_only_beyond_block_limit)
-)
-def left_one_block_too_late(patch: pytest.MonkeyPatch) -> None:
-    """Replace a censoring leader after 17 unfair blocks instead of 16 (P28)."""
-    patch.setattr(
-        censorship_detection, "UNFAIR_BLOCKS_MAX", censorship_detection.UNFAIR_BLOCKS_MAX + 1
-    )
-
-
-@mutant(
-    make_test_killer(test_censorship_detection.test_censorship_is_reported_only_beyond_block_limit)
-)
-def left_one_block_too_early(patch: pytest.MonkeyPatch) -> None:
-    """Replace a leader after 15 unfair blocks instead of 16, which can count blocks already in
-    flight when it learned of the payment (P28).
-    """
-    patch.setattr(
-        censorship_detection, "UNFAIR_BLOCKS_MAX", censorship_detection.UNFAIR_BLOCKS_MAX - 1
-    )
 
 
 EVIDENCE = {each.name for each in MUTANTS if each.apply.__module__ == __name__}

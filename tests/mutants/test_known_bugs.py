@@ -65,9 +65,8 @@ KNOWN_BUGS: dict[str, tuple[str, ...]] = {
     "P27": ("spare_votes_in_its_old_epoch",),
     "P28": (
         "censoring_leader_stays",
-        "service_pays_nothing",
-        "payments_of_the_leaders_own_bank_are_service",
-        "left_one_block_too_late",
+        "term_starts_with_new_view_message",
+        "final_blocks_reset_the_wait",
     ),
     "L1": ("ids_are_global",),
     "L2": ("exactly_once_off",),
@@ -113,9 +112,6 @@ SCENARIO_KILLERS = {
     "view_change_omits_the_commit_certificate": "pbft/committed_but_unprepared",
     "time_test_on_carried_over_blocks": "pbft/late_by_fetching",
     "censoring_leader_stays": "pbft/full_but_unfair",
-    "payments_of_the_leaders_own_bank_are_service": "pbft/full_but_unfair",
-    "left_one_block_too_late": "pbft/full_but_unfair",
-    "left_one_block_too_early": "pbft/full_but_unfair",
 }
 """Mutants that a unit test kills, and that their golden scenario must also kill."""
 

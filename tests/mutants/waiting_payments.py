@@ -1,42 +1,85 @@
 """Mutants under which blocks keep becoming final, but payments wait or honest leaders fall."""
 
-from tallystick.consensus.pbft import rejoin
-from tallystick.node.core.mempool import resending
+from tallystick.consensus.pbft import complaints, rejoin, view_change
+from tallystick.node.core.mempool import block_selection
+from tallystick.node.core.mempool.intake import Intake
 from tallystick.node.core.mempool.proposal_relay import ProposalRelay
-from tallystick.node.core.proposals import leader_monitor, waiting_time
+from tallystick.node.core.mempool.work_estimates import WorkEstimates
 from tallystick.node.core.proposals.leader_monitor import LeaderMonitor
 from tallystick.node.core.round_trip import RoundTripMeter
 from tallystick.node.core.sync.catch_up import CatchUp
 from tests.mutants.killers import make_test_killer
 from tests.mutants.planted import MUTANTS, mutant
-from tests.sim import test_backlogs, test_latency
+from tests.sim import test_latency
+from tests.unit.consensus.pbft import test_complaints
+from tests.unit.node.core import test_round_trip
+from tests.unit.node.core.mempool import test_block_selection
+from tests.unit.node.core.proposals import test_leader_monitor
 from tests.unit.node.core.sync import test_catch_up
 
 
-@mutant(make_test_killer(test_latency.test_leader_that_hides_behind_junk_is_replaced))
-def junk_fills_every_resend(patch):
-    """Resend only the oldest transactions, so that no payment behind junk becomes overdue."""
+@mutant(
+    make_test_killer(test_leader_monitor.test_leader_censoring_one_bank_is_replaced),
+    make_test_killer(test_latency.test_slow_leader_is_replaced),
+)
+def censoring_leader_stays(patch):
+    """Judge a leader only by its blocks, which it can fill with favoured payments (P28)."""
+    patch.setattr(complaints, "on_transaction_delayed", lambda *_: None)
 
-    def resend_and_check(monitor, up_to, now_ms, step):
-        _, last_number = monitor._pool.list_oldest(up_to, resending.RESEND_COUNT)
-        return original(monitor, last_number, now_ms, step)
 
-    original = LeaderMonitor.resend_and_check
-    patch.setattr(LeaderMonitor, "resend_and_check", resend_and_check)
+@mutant(make_test_killer(test_leader_monitor.test_leader_censoring_one_bank_is_replaced))
+def final_blocks_reset_the_wait(patch):
+    """Count any final block as service, so that the oldest payment can wait forever (P28)."""
+
+    def on_final(intake, layer, step):
+        original(intake, layer, step)
+        for body_id in list(intake.batches.pool._proposable):
+            intake.batches.pool._requeue_as_new(body_id)
+
+    original = Intake.on_final
+    patch.setattr(Intake, "on_final", on_final)
+
+
+@mutant(make_test_killer(test_complaints.test_late_new_view_message_does_not_extend_the_term))
+def term_starts_with_new_view_message(patch):
+    """Let a leader extend its term by delaying its NEW-VIEW message (P28)."""
+
+    def enter_view(state, new_view, now_ms):
+        state.term = None
+        original(state, new_view, now_ms)
+
+    original = view_change.enter_view
+    patch.setattr(view_change, "enter_view", enter_view)
+
+
+@mutant(make_test_killer(test_complaints.test_malicious_complaint_does_not_strand_a_validator))
+def view_is_left_before_a_quorum_complains(patch):
+    """Leave at f+1 complaints, which the other validators may never receive."""
+    patch.setattr(
+        complaints, "tally_complaints", lambda state: state.view if state.is_view_ending else None
+    )
 
 
 @mutant(
-    make_test_killer(test_latency.test_slow_leader_is_replaced),
+    make_test_killer(test_round_trip.test_terms_grow_only_while_every_recent_round_trip_is_long)
 )
-def waiting_time_is_ignored(patch):
-    """Judge a leader only by its blocks, so that it can propose just before each timeout."""
-    patch.setattr(waiting_time, "LATE_ROUNDS_MAX", 10**9)
+def term_follows_the_longest_round_trip(patch):
+    """Let a leader extend its term by keeping its followers busy during one probe."""
+    patch.setattr(RoundTripMeter, "shortest_ms", property(lambda meter: meter.block_time_ms // 3))
 
 
-@mutant(make_test_killer(test_latency.test_overloaded_honest_leader_is_not_replaced))
-def full_blocks_excuse_nothing(patch):
-    """Blame the leader for every wait, so that overload causes view changes."""
-    patch.setattr(waiting_time.WaitingTimeMonitor, "on_block_final", lambda *_: None)
+@mutant(
+    make_test_killer(test_block_selection.test_one_accounts_backlog_does_not_delay_another_account)
+)
+def bank_is_served_oldest_first(patch):
+    """Let one customer's backlog hold up its whole bank."""
+    patch.setattr(block_selection, "_rank_queue", lambda queue, _: enumerate(queue))
+
+
+@mutant(make_test_killer(test_block_selection.test_banks_with_steady_costs_get_similar_work))
+def declared_work_is_trusted(patch):
+    """Let a bank take most of each block with work that it does not declare."""
+    patch.setattr(WorkEstimates, "record_full_block", lambda *_: None)
 
 
 @mutant(
@@ -84,34 +127,6 @@ def lone_validator_is_left_behind(patch):
 def rejoins_are_not_limited(patch):
     """Change the leader whenever one validator claims to have left."""
     patch.setattr(rejoin, "VIEW_AGE_MS_MIN", 0)
-
-
-@mutant(make_test_killer(test_backlogs.test_slow_machines_keep_their_leader_under_saturation))
-def rounds_ignore_execution(patch):
-    """Demand the same pace of slow machines, so that saturation deposes honest leaders."""
-    patch.setattr(LeaderMonitor, "record_vote_time", lambda *_: None)
-
-
-@mutant(
-    make_test_killer(
-        test_backlogs.test_machines_that_are_busy_with_signatures_keep_their_leader, 1_000
-    )
-)
-def pace_ignores_verification(patch):
-    """Estimate the capacity from execution alone, so that saturation deposes honest leaders."""
-    patch.setattr(leader_monitor, "VERIFICATION_FACTOR", 0)
-
-
-@mutant(make_test_killer(test_backlogs.test_leader_cannot_delay_each_part_of_a_batch_in_turn, 4))
-def only_one_resend_is_timed(patch):
-    """Start timing each part of a batch only once the part before it is final."""
-    patch.setattr(waiting_time.WaitingTimeMonitor, "select_omitted", lambda *_: [])
-
-
-@mutant(make_test_killer(test_backlogs.test_long_hidden_backlog_does_not_depose_the_leader))
-def backlog_is_not_announced(patch):
-    """Let followers take a hidden backlog for transactions that overtake theirs."""
-    patch.setattr(LeaderMonitor, "on_probe", lambda *_: None)
 
 
 @mutant(make_test_killer(test_catch_up.test_silent_peer_is_passed_over_quickly_in_a_new_view))

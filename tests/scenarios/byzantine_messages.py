@@ -4,6 +4,7 @@ It can sign statements with its own key, and assemble certificates from votes th
 
     proposal view=0 block=X
     prepare|commit view=0 block=X
+    complaint view=0
     view-change view=1 shows=nothing|prepared:0:b1|committed:0:b1
     new-view view=1 from=ACD [liar-shows=…]
     decided committed:0:b1
@@ -14,6 +15,7 @@ listed, `liar-shows` gives its certificate, in the format of `shows`.
 
 from tallystick.consensus.pbft.messages import (
     MESSAGE,
+    Complaint,
     Decided,
     Message,
     NewView,
@@ -61,6 +63,8 @@ def build_message(
             outgoing = build_signed_vote(
                 byzantine_node, phase, view, block.height, block.link, block.parent_link
             )
+        case "complaint":
+            outgoing = Complaint(EPOCH, view)
         case "view-change":
             outgoing = _build_view_change(
                 byzantine_node, view, _build_certificate(harness, options["shows"], archive)

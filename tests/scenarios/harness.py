@@ -39,6 +39,7 @@ from tallystick.consensus.engine_api import (
     Tick,
     Timing,
     Trace,
+    TransactionDelayed,
     ValidateBlock,
     ValidationResult,
     ViewEntered,
@@ -258,7 +259,7 @@ class ConsensusHarness:
             case ValidateBlock():
                 return self._validate_block(member, effect)
             case Final(block, certificate):
-                return self._finalize_block(member, block, certificate, step)
+                self._finalize_block(member, block, certificate, step)
             case Behind(certificate):
                 if (
                     member.catch_up_target is None
@@ -338,8 +339,7 @@ class ConsensusHarness:
 
     def _on_trace(self, node: NodeId, name: str, facts: dict[str, object]) -> None:
         if name in {"guard-refused", "equivocation", "double-vote", "leader", "truncate"} or (
-            name.startswith(("forged", "bad"))
-            or name in {"gives-up", "stepped-down", "declined", "unfair"}
+            name.startswith(("forged", "bad")) or name in {"gives-up", "stepped-down", "declined"}
         ):
             fields = [f"{key}={value}" for key, value in facts.items() if key != "link"]
             self.on_event(node, " ".join([name, *fields]))
@@ -348,10 +348,7 @@ class ConsensusHarness:
 
     def _finalize_block(
         self, member: Member, block: Block, certificate: Certificate, step: Step
-    ) -> Event | None:
-        """Finalise a block. Return the event that reports a censoring leader to the engine, if the
-        scenario tracks payments by bank and one is detected.
-        """
+    ) -> None:
         require(block.parent_link == member.link, f"final at {member.node} before its parent")
         require(block.link in member.executed, f"final at {member.node} before it was executed")
         final_link = self.final_links.setdefault(block.height, block.link)
@@ -360,11 +357,9 @@ class ConsensusHarness:
         member.certificate = step.certificate = certificate
         step.final.append(block)
         self.on_event(member.node, f"final height={block.height} {self.block_names[block.link]}")
-        if not self.pools.in_use:
-            return None
-        fairness_event = self.pools.on_block_final(member.node, block.link, member.engine)
-        member.pending_count = self.pools.count_proposable(member.node)
-        return fairness_event
+        if self.pools.in_use:
+            self.pools.on_block_final(member.node, block.link)
+            member.pending_count = self.pools.count_proposable(member.node)
 
     def fetch(self, node: int) -> None:
         """Fetch blocks from any peer, up to the certificate that showed the validator that it is
@@ -493,10 +488,15 @@ class ConsensusHarness:
 
     def pay(self, nodes: list[NodeId], bank: int) -> None:
         """Add a payment from this bank to these validators' mempools."""
-        self.pools.add_payment(nodes, bank)
+        self.pools.add_payment(nodes, bank, self.now_ms)
         for node in nodes:
             self.members[node].pending_count = self.pools.count_proposable(node)
             self.feed(node, self.members[node].waiting)
+
+    def check_age(self, node: NodeId) -> None:
+        since_ms = self.pools.ages[node].find_oldest_arrival_ms(self.now_ms)
+        if since_ms is not None:
+            self.feed(node, TransactionDelayed(since_ms, round_trip_ms=0))
 
     def heights(self) -> list[int]:
         return [len(self.members[node].final) for node in self.honest]

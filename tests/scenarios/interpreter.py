@@ -2,12 +2,12 @@
 
 Each line is a command, and each paragraph is a scene. The scene's transcript follows `----`.
 
-    engine pbft members=4 liars=D pipeline=2 entries=8
+    engine pbft members=4 liars=D pipeline=2 entries=8 timeout=100
                                  the first line; asks=shown also scripts the rollback check
     submit A|all [n]             add pending transactions at these validators
     pay A|all bank=1 [n]         add n payments from this bank, each after all messages arrive
     censor A bank=2              as leader, A serves only this bank
-    send-on A                    A has forwarded its pending transactions to the leader
+    check-age A                  A looks at how long its oldest payment has waited
     deliver KIND… [from=] [to=] [block=]
                                  deliver matching messages in transit, or all without KIND
     settle                       deliver until no message is in transit
@@ -18,6 +18,7 @@ Each line is a command, and each paragraph is a scene. The scene's transcript fo
                                  redeliver the last matching message
     tick MS / run MS             advance time; `run` also delivers messages
     wake A [until KIND]          advance time to A's next deadline, or until it sends KIND
+    time-out ABC                 PBFT: wake each until it complains; they hear each other
     stand A                      Raft: advance A's time until it wins the pre-vote and campaigns
     cut A BC / heal              partition the two groups / restore all connections
     snapshot A / roll-back A     back up A's whole machine / restore the backup while A is down
@@ -32,7 +33,7 @@ A scene that violates an invariant or the specification fails, regardless of its
 """
 
 import re
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from tallystick.consensus.engine_api import ValidateBlock, ValidationResult
@@ -40,6 +41,7 @@ from tallystick.network.wire.ids import NodeId
 from tests.scenarios import byzantine_messages, expectations
 from tests.scenarios.harness import (
     ROUNDS_MAX,
+    TIMING,
     ConsensusHarness,
     InFlightMessage,
     InvariantViolation,
@@ -183,6 +185,7 @@ class Scenario:
                 NODE_LETTERS.index(node_letter) for node_letter in options.get("liars", "")
             ),
             entries_per_append=int(options.get("entries", "8")),
+            timing=replace(TIMING, view_timeout_ms=int(options.get("timeout", "100"))),
             show_statement_requests=options.get("asks") == "shown",
         )
         self.harness.on_sent, self.harness.on_event = self._on_sent, self._record_local_event
@@ -199,9 +202,9 @@ class Scenario:
             if len(args) > 2:
                 self.do_settle([])
 
-    def do_send_on(self, args: list[str]) -> None:
+    def do_check_age(self, args: list[str]) -> None:
         for node in parse_nodes(args[0], self.harness):
-            self.harness.pools.mark_forwarded(node)
+            self.harness.check_age(node)
 
     def do_censor(self, args: list[str]) -> None:
         censor, bank = parse_nodes(args[0], self.harness)[0], int(args[1].removeprefix("bank="))
@@ -264,6 +267,11 @@ class Scenario:
     def do_wake(self, args: list[str]) -> None:
         for node in parse_nodes(args[0], self.harness):
             self._wake_until(node, args[2] if len(args) > 1 else None)
+
+    def do_time_out(self, args: list[str]) -> None:
+        for node in parse_nodes(args[0], self.harness):
+            self._wake_until(node, "complaint")
+        self.do_deliver(["complaint", f"to={args[0]}"])
 
     def _wake_until(self, node: NodeId, until: str | None) -> None:
         start = len(self.archive)

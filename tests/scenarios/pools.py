@@ -1,18 +1,15 @@
-"""Gives each validator in a fairness scenario a real mempool and a real count of unfair blocks.
+"""Gives each validator in a fairness scenario a real mempool.
 
-A leader takes what its mempool provides, unless it is a censor that serves only one bank. The
-counting happens outside the engine, in `node.core.proposals.censorship_detection`; the scenarios
-show how the engine reacts.
+A leader takes what its mempool provides, unless it is a censor that serves only one bank.
 """
 
 from dataclasses import dataclass, field
 
-from tallystick.consensus.engine_api import Block, Engine, Event
+from tallystick.consensus.engine_api import Block
 from tallystick.network.wire.ids import BodyId, Link, NodeId
 from tallystick.node.core.events import CheckedBody
+from tallystick.node.core.mempool.pending_age import PendingAge
 from tallystick.node.core.mempool.pool import Mempool, PendingTransaction
-from tallystick.node.core.mempool.resending import ResendCoverage
-from tallystick.node.core.proposals.censorship_detection import CensorshipDetector
 from tests.unit.node.core.proposals.checked_bodies import make_checked_bodies
 
 BLOCK_TRANSACTIONS_MAX, BLOCK_COST_MAX = 10, 1_000
@@ -26,15 +23,12 @@ class Mempools:
     """Maps each censoring leader to the only bank that it serves."""
     contents: dict[Link, list[CheckedBody]] = field(default_factory=dict)
     _pools: dict[NodeId, Mempool] = field(default_factory=dict)
-    _fairness: dict[NodeId, CensorshipDetector] = field(default_factory=dict)
+    ages: dict[NodeId, PendingAge] = field(default_factory=dict)
     _banks: dict[BodyId, int] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         self._pools = {node: Mempool(node) for node in self.members}
-        self._fairness = {
-            node: CensorshipDetector(pool, BLOCK_TRANSACTIONS_MAX, BLOCK_COST_MAX)
-            for node, pool in self._pools.items()
-        }
+        self.ages = {node: PendingAge(pool) for node, pool in self._pools.items()}
 
     @property
     def in_use(self) -> bool:
@@ -43,15 +37,13 @@ class Mempools:
         """
         return bool(self._banks)
 
-    def add_payment(self, nodes: list[NodeId], bank: int) -> None:
+    def add_payment(self, nodes: list[NodeId], bank: int, now_ms: int) -> None:
         """Add one payment from this bank to these validators' mempools."""
         (body,) = make_checked_bodies(1)
         self._banks[body.body_id] = bank
         for node in nodes:
             self._pools[node].add(PendingTransaction(body, bank, nodes[0], b""))
-
-    def mark_forwarded(self, node: NodeId) -> None:
-        self._fairness[node].record_resend(ResendCoverage(self._pools[node].arrival_count))
+            self.ages[node].record_arrivals(now_ms)
 
     def count_proposable(self, node: NodeId) -> int:
         """Return how many payments this validator would propose. A censor counts only those of its
@@ -75,17 +67,8 @@ class Mempools:
         )
         return sorted({self._banks[body.body_id] for body in block_bodies})
 
-    def on_block_final(self, node: NodeId, link: Link, engine: Engine) -> Event | None:
-        """Remove a final block's payments from the mempool, and update the fairness count as a
-        replica does. A censor does not count.
-        """
-        block_bodies, fairness = self.contents.get(link, []), self._fairness[node]
-        served_banks = fairness.find_served_banks(block_bodies)
-        self._pools[node].remove([body.body_id for body in block_bodies])
-        if served_banks is None or node in self.censors:
-            return None
-        return fairness.detect_censorship(served_banks, engine)
+    def on_block_final(self, node: NodeId, link: Link) -> None:
+        self._pools[node].remove([body.body_id for body in self.contents.get(link, [])])
 
     def on_view_entered(self, node: NodeId) -> None:
-        self._fairness[node].on_view_entered()
         self._pools[node].requeue_proposed()

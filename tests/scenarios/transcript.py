@@ -49,6 +49,8 @@ def format_pbft_message(data: bytes, names: Names) -> str:
         case pbft.Vote(phase, _, view, height, link):
             name = "prepare" if phase == 1 else "commit"
             return f"{name} view={view} height={height} {names.get(link, '?')}"
+        case pbft.Complaint(_, view):
+            return f"complaint view={view}"
         case pbft.ViewChange(_, view, signer, certificate):
             return f"view-change view={view} of={format_node(signer)} shows={format_certificate(certificate, names)}"
         case pbft.NewView(_, view, changes):

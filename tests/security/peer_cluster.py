@@ -30,11 +30,13 @@ class RecordingSink:
     """A sink that records events."""
 
     up: list[NodeId] = field(default_factory=list)
+    is_legacy: dict[NodeId, bool] = field(default_factory=dict)
     down: list[NodeId] = field(default_factory=list)
     frames: list[tuple[NodeId, bytes]] = field(default_factory=list)
 
-    def on_peer_up(self, peer: NodeId) -> None:
+    def on_peer_up(self, peer: NodeId, is_legacy: bool = False) -> None:
         self.up.append(peer)
+        self.is_legacy[peer] = is_legacy
 
     def on_peer_down(self, peer: NodeId) -> None:
         self.down.append(peer)

@@ -13,7 +13,7 @@ from random import Random
 
 import pytest
 import uvloop
-from aiohttp import ClientError, ClientSession, TCPConnector, WSMsgType
+from aiohttp import ClientError, ClientSession, TCPConnector, WSMsgType, web
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
@@ -599,3 +599,19 @@ async def test_report_is_exchanged_only_between_admitted_validators(cluster: Pee
     assert await validator.fetch_report(replace(peer, tls_key_hash=bytes(32)), peer.node) is None
     assert await removed.fetch_report(peer, peer.node) is None
     assert await observer.fetch_report(peer, peer.node) is None
+
+
+@pytest.mark.parametrize("legacy_end", ["neither", "dialler", "listener"])
+async def test_both_ends_learn_whether_the_subprotocol_is_shared(cluster, monkeypatch, legacy_end):
+    def omit_protocols(original):
+        return lambda *arguments, **options: original(*arguments, **options | {"protocols": ()})
+
+    if legacy_end == "dialler":
+        monkeypatch.setattr(ClientSession, "ws_connect", omit_protocols(ClientSession.ws_connect))
+    elif legacy_end == "listener":
+        constructor = omit_protocols(web.WebSocketResponse.__init__)
+        monkeypatch.setattr(web.WebSocketResponse, "__init__", constructor)
+    _, listener = await cluster.start(1, (0,))
+    _, dialler = await cluster.start(0, (1,))
+    await wait_until_async(lambda: listener.up and dialler.up)
+    assert listener.is_legacy[0] == dialler.is_legacy[1] == (legacy_end != "neither")

@@ -2,6 +2,7 @@
 
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import pairwise
 from statistics import median
 from unittest.mock import patch
@@ -9,10 +10,12 @@ from unittest.mock import patch
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Issue
 from tallystick.node.core.events import BodiesChecked, Wait
-from tallystick.node.core.mempool import pool, resending
-from tallystick.node.core.proposals import leader_monitor, waiting_time
+from tallystick.node.core.mempool import forward_filter, pool, resending
+from tallystick.node.core.proposals import leader_monitor
 from tests.sim.checkers import require
-from tests.sim.previous_release import downgrade
+from tests.sim.checkers.waiting import compute_wait_ms_max
+from tests.sim.customers import Customers
+from tests.sim.previous_release import run_previous_release
 from tests.sim.strategists import Strategist
 from tests.sim.workload import Workload
 from tests.sim.world import World
@@ -28,8 +31,9 @@ SIZE_LIMITS = (
     (pool, "PEER_PENDING_MAX"),
     (resending, "RESEND_TRANSACTIONS_MAX"),
     (resending, "RESEND_COUNT"),
+    (forward_filter, "RESERVE_MAX"),
+    (forward_filter, "BANK_RESERVE_MAX"),
     (leader_monitor, "RESEND_COUNT"),
-    (waiting_time, "OWN_WAITING_MAX"),
 )
 
 
@@ -51,57 +55,75 @@ class LatencyReport:
     median_ratio: float
     """The median latency relative to the warm-up, or 0 if either period has few payments."""
     views: int
+    instant_count: int
+    expired_count: int
+    """How many screened instant payments were sent, and how many missed their deadline."""
 
 
 class LatencyDriver:
     def __init__(self, world: World, clients: Workload) -> None:
         self.world, self.clients, self.plan = world, clients, world.plan.latency
         self.report = None
+        self.customers = Customers(world, clients)
         self._finals = []
         """When each payment was submitted, and when its client learned that it is final."""
         self._submitted_count = self._open_count = 0
-        self._rejoin_ms, self._entered_ms = {}, {0: 0}
+        self._rejoin_ms = {}
         world.on_trace = self._on_trace
 
     def run(self) -> None:
+        with run_previous_release(self.world, self.plan.previous_release):
+            self._run()
+
+    def _run(self) -> None:
         world, plan = self.world, self.plan
         world.waiting.stable_since_ms = 0
+        if not plan.previous_release:
+            world.waiting.wait_ms_max = compute_wait_ms_max(world.plan) + plan.gap_ms
         if delay_ms := plan.link_ms + plan.disk_ms:
             # A payment may just miss the blocks that end a pause.
             world.waiting.wait_ms_max = self._compute_pause_ms_max() + 10 * delay_ms
         if plan.is_overloaded:
             world.waiting.wait_ms_max = 120_000
         world.start_all()
-        for host in world.hosts:
-            if host.node in plan.previous_release:
-                downgrade(host.core)
-            if plan.execution_ms:
-                self._slow_down_execution(host)
+        if plan.execution_ms:
+            self._slow_down_execution()
         if plan.verification_ms:
             self._slow_down_verification()
         world.schedule(10, self._fund_banks)
+        if plan.has_customers:
+            world.schedule(10, self.customers.open_accounts)
         world.schedule(1_000, self._submit_payments)
         world.run(WARM_UP_MS)
         self._begin_fault()
         world.run(world.plan.chaos_ms)
-        end_ms = world.now_ms + world.waiting.wait_ms_max
-        while self._open_count and world.now_ms < end_ms:
+        # `world.waiting` checks each wait meanwhile, but a customer needs several in a row.
+        end_ms = world.now_ms + world.waiting.wait_ms_max + 60_000
+        while self._open_count or self.customers.open_count:
+            require(world.now_ms < end_ms, "I14", "some payments never became final")
             world.run(world.now_ms + 100)
-        require(not self._open_count, "I14", f"{self._open_count} payments are not final")
         self.report = self._build_report()
         self._check_bounds(self.report)
         world.on_trace = None
 
-    def _slow_down_execution(self, host):
-        world, execute = self.world, host.core.ledger.execute
-        block_ms = self.plan.execution_ms * (2 if host.node == 0 else 1)
+    def _slow_down_execution(self):
+        """An honest validator neither receives nor sends anything while it executes a block."""
+        world, transmit, limits = self.world, self.world._transmit, self.world.plan.parameters
 
-        def execute_slowly(*arguments):
-            layer, size = execute(*arguments), world.plan.parameters.block_transactions_max
-            world.pause(host.name, block_ms * len(layer.bodies) // size)
+        def execute_slowly(host, execute, *arguments):
+            layer = execute(*arguments)
+            by_count = len(layer.bodies) / limits.block_transactions_max
+            by_work = min(1, layer.changes.work / limits.block_work_max)
+            world.keep_busy(host, int(self.plan.execution_ms * max(by_count, by_work)))
             return layer
 
-        host.core.ledger.execute = execute_slowly
+        def transmit_when_done(sender, to, frame):
+            busy_ms = max(0, world.by_node[sender][0].paused_until_ms - world.now_ms)
+            world.schedule(busy_ms, lambda: transmit(sender, to, frame))
+
+        world._transmit = transmit_when_done
+        for host in world.honest_hosts:
+            host.core.ledger.execute = partial(execute_slowly, host, host.core.ledger.execute)
 
     def _slow_down_verification(self):
         """Queue each validator's signature checks. Votes and probes do not wait for them."""
@@ -111,9 +133,8 @@ class LatencyDriver:
         def schedule_slowly(host, delay_ms, event):
             if isinstance(event, BodiesChecked) and (host.node, event.token) not in queued:
                 queued.add((host.node, event.token))  # a pause schedules the event again
-                block_ms = self.plan.verification_ms * (2 if host.node == 0 else 1)
                 delay_ms = max(0, done_ms.get(host.node, 0) - world.now_ms)
-                delay_ms += block_ms * len(event.verdicts) // size
+                delay_ms += self.plan.verification_ms * len(event.verdicts) // size
                 done_ms[host.node] = world.now_ms + delay_ms
             schedule_event(host, delay_ms, event)
 
@@ -127,12 +148,16 @@ class LatencyDriver:
         world, plan = self.world, self.plan
         for node in world.plan.hostile:
             Strategist(world, self.clients, node, plan.strategy)
+        if plan.has_customers:
+            self.customers.keep_paying()
+            if plan.strategy is not None:
+                self.customers.keep_flooding(plan.strategy)
         if plan.link_ms:
             world.net.conditions = replace(world.net.conditions, delay_ms_min=plan.link_ms)
         for host in world.hosts:
             host.disk_factor = max(1, plan.disk_ms // 2)  # a write normally takes 1 to 3 ms
         if plan.gap_ms:
-            node = world.rng.choice(world.honest_hosts[1:]).node
+            node = world.rng.choice(plan.previous_release or world.nodes[1:])
             world.cut_links(world.net.isolation_links(node, world.nodes), False, plan.gap_ms)
 
     def _fund_banks(self):
@@ -172,8 +197,6 @@ class LatencyDriver:
     def _on_trace(self, host, line):
         if host.honest and line.name == "rejoin":
             self._rejoin_ms.setdefault(line.facts["view"], self.world.now_ms)
-        elif host.honest and line.name == "new-view":
-            self._entered_ms.setdefault(line.facts["view"], self.world.now_ms)
 
     def _build_report(self):
         before = [end - start for start, end in self._finals if end < WARM_UP_MS]
@@ -181,27 +204,32 @@ class LatencyDriver:
         ends = [WARM_UP_MS, *(end for _, end in self._finals if end >= WARM_UP_MS)]
         return LatencyReport(
             len(after),
-            max(after, default=0),
+            max([*after, self.customers.wait_ms_max]),
             max((later - earlier for earlier, later in pairwise(ends)), default=0),
             median(after) / median(before) if min(len(before), len(after)) >= 12 else 0,
             max(host.core.status().view for host in self.world.honest_hosts),
+            self.customers.instant_count,
+            self.customers.expired_count,
         )
 
     def _check_bounds(self, report):
-        world, hostile = self.world, self.world.plan.hostile
+        hostile = self.world.plan.hostile
         for earlier_ms, later_ms in pairwise(self._rejoin_ms.values()):
             require(later_ms - earlier_ms >= REJOIN_MS, "I14", "two rejoins within a minute")
         if self.plan.link_ms or self.plan.disk_ms:
             is_short = report.pause_ms_max <= self._compute_pause_ms_max()
             require(is_short, "I14", f"payments paused for {report.pause_ms_max} ms")
             return
-        last_view = max(self._entered_ms)
-        leaders = [view % world.plan.members for view in range(last_view + 1)]
-        for view, leader in enumerate(leaders[:-1]):
-            is_justified = leader in hostile or view in self._rejoin_ms
-            require(is_justified, "I14", f"the honest leader of view {view} was deposed")
         if self.plan.gap_ms:
-            require(report.views == last_view, "I14", "a validator still waits in a later view")
-        elif hostile and hostile.keys().isdisjoint(leaders) and not self.plan.is_overloaded:
+            is_voting = all(host.core.status().is_view_active for host in self.world.hosts)
+            require(is_voting, "I14", "a validator still waits in a later view")
+        if self.plan.is_overloaded or self.plan.previous_release:
+            return
+        if not hostile and not self.plan.execution_ms:
+            require(report.views == 0, "I14", "an honest network with room changed its leader")
+        elif len(hostile) == 1 and self.plan.strategy.customer_flood == "nothing":
+            count = report.expired_count
+            require(not count, "I14", f"{count} screened instant payments expired")
+        if hostile and 0 not in hostile and not report.views and not self.plan.has_customers:
             ratio = report.median_ratio
             require(ratio <= 2, "I14", f"followers multiplied the median latency by {ratio:.2f}")

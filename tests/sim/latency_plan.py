@@ -49,6 +49,17 @@ class Strategy:
     """This many of bank 1's oldest transactions are never proposed."""
     fills_blocks: bool = False
     """Whether the banks take turns to fill each block, whatever `serve_percent` says."""
+    complains_to: str = "nobody"
+    """Who receives its complaints about honest leaders. It never complains about its allies."""
+    poses_as_legacy: bool = False
+    starves_successor: bool = False
+    """Whether the starved validators are those that lead next."""
+    chain_length: int = 0
+    """As the leader, it holds back this many proposals, and then sends the first one last."""
+    customer_flood: str = "nothing"
+    """What customers of bank 1 submit to fill its quota at every validator; see `customers`."""
+    customer_count: int = 1
+    customer_every_ms: int = 3_000
 
 
 CHOICES = {
@@ -70,6 +81,18 @@ CHOICES = {
     "orders_flood": (False, True),
 }
 
+TERM_CHOICES = CHOICES | {
+    "hold_ms": (0, 300, 550, 900, 1_500, 9_000),
+    "complains_to": ("nobody", "leader", "one follower", "all", "all"),
+    "poses_as_legacy": (False, False, True),
+    "starves_successor": (False, True),
+    "chain_length": (0, 0, 0, 2, 12),
+    "customer_flood": ("nothing", "nothing", "payments", "declared work", "undeclared work"),
+    "customer_count": (1, 8),
+    "customer_every_ms": (60_000, 3_000),
+}
+"""The space for `TERMS_FROM` and for searches. `CHOICES` stays, so that seeds keep their plans."""
+
 
 @dataclass(frozen=True, slots=True)
 class LatencyPlan:
@@ -88,17 +111,26 @@ class LatencyPlan:
     first_payer: int = 1
     """Under a strategy, the banks before this one collude and make no ordinary payments."""
     execution_ms: int = 0
-    """How long a validator takes to execute a full block. The first leader takes twice as long."""
+    """How long a validator takes to execute a full block."""
     verification_ms: int = 0
     """The same for verifying its signatures."""
     is_overloaded: bool = False
     """Whether the load exceeds half of the capacity, so that payments may wait for two minutes."""
     previous_release: tuple[int, ...] = ()
-    """The validators that behave like release 0.4.0."""
+    """The validators that behave like release 0.5.0."""
+    has_customers: bool = False
+    """Whether bank 1 has customers with screened payments and holds, and work limits the blocks."""
 
 
-def draw_strategy(rng: Random) -> Strategy:
-    return Strategy(**{name: rng.choice(values) for name, values in CHOICES.items()})
+def draw_strategy(rng: Random, choices=CHOICES) -> Strategy:
+    return Strategy(**{name: rng.choice(values) for name, values in choices.items()})
+
+
+def build_half_load(strategy: Strategy | None, execution_ms: int = 100) -> LatencyPlan:
+    """Return the conditions of the promised bound, for links of 100 ms."""
+    every_ms = compute_half_load_interval_ms(100, SCALE)
+    plan = LatencyPlan(every_ms, SCALE, strategy, has_customers=True)
+    return slow_down_machines(plan, execution_ms)
 
 
 def slow_down_machines(plan: LatencyPlan, execution_ms: int) -> LatencyPlan:
@@ -128,12 +160,12 @@ def draw_backlog(rng: Random, is_leader_malicious: bool) -> LatencyPlan:
 
 def mutate_strategy(strategy: Strategy, rng: Random) -> Strategy:
     """Draw up to three fields again, or move timings and sizes by up to a quarter."""
-    for name in rng.sample(sorted(CHOICES), rng.randint(1, 3)):
+    for name in rng.sample(sorted(TERM_CHOICES), rng.randint(1, 3)):
         value = getattr(strategy, name)
         if value and name.endswith(("_ms", "_percent")) and rng.random() < 0.5:
             value = max(1, round(value * rng.uniform(0.75, 1.25)))
         else:
-            value = rng.choice(CHOICES[name])
+            value = rng.choice(TERM_CHOICES[name])
         strategy = replace(strategy, **{name: value})
     return strategy
 

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from random import Random
 
-from tests.sim.latency_plan import CHOICES, Strategy, mutate_strategy
+from tests.sim.latency_plan import TERM_CHOICES, Strategy, mutate_strategy
 from tests.sim.plan import Plan
 from tests.sim.run import Result, run_seed
 
@@ -12,7 +12,7 @@ def list_extremes():
     """Return each field's first and last choice, unless it is the honest one."""
     return [
         {name: value}
-        for name, values in CHOICES.items()
+        for name, values in TERM_CHOICES.items()
         for value in (values[0], values[-1])
         if value != getattr(Strategy(), name)
     ]

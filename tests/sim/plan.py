@@ -28,7 +28,9 @@ from tests.sim import maintenance_plan
 from tests.sim.latency_plan import (
     SCALE,
     STRATEGIST,
+    TERM_CHOICES,
     LatencyPlan,
+    build_half_load,
     compute_half_load_interval_ms,
     draw_backlog,
     draw_strategy,
@@ -90,6 +92,9 @@ LATENCY_SEEDS = range(800_000, 900_000)
 """The seeds, for both engines, that measure payments under malicious strategies, slow links, slow
 disks or a network gap (separate random stream).
 """
+
+TERMS_FROM = 870_000
+"""The first latency seed with attacks on leader terms, screened payments and holds, under PBFT."""
 
 BACKLOGS_FROM = 850_000
 """From here on, those of PBFT have many busy banks, hidden backlogs and slow execution."""
@@ -359,11 +364,14 @@ def build_latency_plan(
 ) -> Plan:
     """Return a plan with the default timeouts, steady load and no other faults."""
     hostile, clocks = dict.fromkeys(malicious, STRATEGIST), dict.fromkeys(range(members), 0)
+    work_max = 40_000 // latency.scale if latency.has_customers else 40_000
     return replace(
         _draw_base_plan(Random(0), seed, engine, members, hostile),
         real_keys=False,
         observer=False,
-        parameters=Parameters(block_transactions_max=2_000 // latency.scale),
+        parameters=Parameters(
+            block_transactions_max=2_000 // latency.scale, block_work_max=work_max
+        ),
         weather=replace(IDEAL_CONDITIONS, delay_ms_min=delay_ms),
         disk_ms=(1, 3),
         check_ms=(0, 1),
@@ -381,6 +389,12 @@ def _draw_latency_plan(seed: int, engine: Engine) -> Plan:
     rng = Random(f"plan/latency/{engine}/{seed}")
     members = rng.choice((4, 4, 4, 7) if engine == "pbft" else (3, 3, 4, 5))
     build = partial(build_latency_plan, seed=seed, engine=engine, members=members)
+    if engine == "pbft" and seed >= TERMS_FROM:
+        malicious = rng.choice(((0, 1), (1, 2), (1, 3)))[: max_byzantine_faults(members)]
+        latency = build_half_load(draw_strategy(rng, TERM_CHOICES), rng.choice((0, 50, 100, 100)))
+        if rng.random() < 0.4:
+            latency = replace(latency, payment_every_ms=rng.choice((50, 300)))
+        return build(latency, malicious=malicious, delay_ms=rng.choice((2, 30, 100, 100)))
     if engine == "pbft" and seed >= BACKLOGS_FROM:
         malicious = ((0, 1), (3, 5))[seed % 2][: max_byzantine_faults(members)]
         return build(draw_backlog(rng, 0 in malicious), malicious=malicious, load_ms=26_000)

@@ -1,44 +1,37 @@
-"""Makes a running validator fill blocks and treat probes as release 0.4.0 does."""
+"""Makes validators change views as release 0.5.0 does."""
 
-from dataclasses import replace
+from contextlib import contextmanager
+from unittest.mock import patch
 
-from tallystick.node.core.mempool.block_selection import select_round_robin
-from tallystick.node.core.round_trip import RoundTripMeter
+from msgspec.structs import replace
 
+from tallystick.consensus.pbft import complaints
+from tallystick.node.core.events import PeerUp
 
-class SilentMeter(RoundTripMeter):
-    def send_probe(self, *_):
-        pass
-
-    def on_message(self, *_):
-        return False
+EXTRA_WAIT_MS = 6_000
+"""That release lets a payment wait at least this much longer."""
 
 
-class TurnTakingPool:
-    """Banks take turns whatever their transactions cost, and junk is one more bank."""
+@contextmanager
+def run_previous_release(world, nodes):
+    """These validators exchange no complaints, and leave a view as soon as they want it to end."""
+    tally, on_delayed = complaints.tally_complaints, complaints.on_transaction_delayed
+    step = world.step
 
-    def __init__(self, pool):
-        self.pool, self.turns, self.fitted_count = pool, {}, 0
-        self.select_attached = pool.select_attached
+    def leave_alone(state):
+        if state.setup.node_id not in nodes:
+            return tally(state)
+        is_over = state.complaints.keys() & {state.setup.node_id, state.leader}
+        return state.view if is_over else None
 
-    def select_for_block(self, count, work):
-        queues = self.pool._build_bank_queues()
-        if self.fitted_count:
-            count = min(count, max(2 * self.fitted_count, len(queues)))
-        banks = sorted(queues, key=lambda bank: self.turns.get(bank, 0))
-        bodies = {bank: iter([each.body for each in queues[bank]]) for bank in banks}
-        selected = select_round_robin(bodies, None, count, work)
-        self.pool.mark_proposed([body.body_id for body in selected])
-        return selected
+    def wait_longer(state, delay, now_ms):
+        on_delayed(state, delay, now_ms - EXTRA_WAIT_MS if state.setup.node_id in nodes else now_ms)
 
-    def requeue_left_out(self, included, left_out, _work):
-        self.pool.requeue_left_out([], left_out)
-        turn = max(self.turns.values(), default=0) + 1
-        self.turns |= {self.pool.look_up_bank(body): turn for body in included}
-        self.turns, self.fitted_count = (self.turns, len(included)) if left_out else ({}, 0)
+    def negotiate(host, event):
+        if isinstance(event, PeerUp) and (host.node in nodes or event.peer in nodes):
+            event = replace(event, is_legacy=True)
+        step(host, event)
 
-
-def downgrade(core):
-    core.round_trips = core.leader_monitor._round_trips = SilentMeter(core.peers)
-    core.leader_monitor._start_round = lambda *_: None
-    core.block_builder = replace(core.block_builder, pool=TurnTakingPool(core.pool))
+    rules = {"tally_complaints": leave_alone, "on_transaction_delayed": wait_longer}
+    with patch.multiple(complaints, **rules), patch.object(world, "step", negotiate):
+        yield

@@ -31,7 +31,7 @@ from tallystick.node.core.observer_replica import ObserverReplica
 from tallystick.node.core.replica import Replica
 from tallystick.node.core.sync.catch_up import CATCH_UP_TIMEOUT_MS
 from tallystick.node.core.sync.ledger_reader import LedgerReader
-from tests.sim import held_payments, scoring
+from tests.sim import customers, held_payments, scoring
 from tests.sim.busy_day import BusyDay
 from tests.sim.checkers import Violation, require
 from tests.sim.checkers.absences import check_absences
@@ -39,6 +39,7 @@ from tests.sim.checkers.ballots import RaftMessageChecker
 from tests.sim.checkers.controls import ControlsChecker
 from tests.sim.checkers.epochs import BallotsByEpoch
 from tests.sim.checkers.queues import QueueChecker
+from tests.sim.checkers.waiting import compute_wait_ms_max
 from tests.sim.consortium import ConsortiumWorkload
 from tests.sim.crypto import TransactionSigner
 from tests.sim.disk import SimStore
@@ -395,7 +396,7 @@ class Simulation:
 
         for bank in range(BANKS):
             pay(bank)
-        until_ms = world.now_ms + world.waiting.wait_ms_max
+        until_ms = world.now_ms + compute_wait_ms_max(self.plan)
         while waiting_banks:
             require(world.now_ms < until_ms, "I14", f"banks {waiting_banks} cannot pay")
             world.run(world.now_ms + 50)
@@ -623,6 +624,9 @@ def workload_for_seed(seed: int) -> type[SettlingWorkload]:
 
 def _network_context(plan: Plan) -> AbstractContextManager[object]:
     """Return a context in which networks start with the state that the seed's workload needs."""
+    if plan.latency is not None and plan.latency.has_customers:
+        build_state = partial(customers.build_initial_state, plan.level)
+        return held_payments.patch_protocol_level(build_state, plan.level)
     if plan.seed < HOLDS_FROM:
         return nullcontext()
     if plan.seed >= SETTLING_FROM:

@@ -7,10 +7,19 @@ validators' views and timeouts, which they read directly.
 from dataclasses import replace
 from itertools import chain, zip_longest
 
-from tallystick.consensus.pbft.messages import MESSAGE, NewView, StatusReport, ViewChange, Vote
+from tallystick.consensus.pbft.messages import (
+    MESSAGE,
+    Complaint,
+    NewView,
+    Proposal,
+    StatusReport,
+    ViewChange,
+    Vote,
+)
 from tallystick.network.wire.frames import Channel, pack
 from tallystick.network.wire.vote_signing import build_view_change_message
-from tallystick.node.core.events import PeerFrame
+from tallystick.node.core.events import PeerFrame, PeerUp
+from tallystick.node.core.mempool.block_selection import fill_block
 from tallystick.node.core.mempool.pool import UNKNOWN_BANK
 from tallystick.node.core.messages import BODY_MESSAGE, Forward
 from tests.sim.latency_plan import Strategy
@@ -31,11 +40,16 @@ class Strategist:
         self.core = core = world.by_node[node][0].core
         self.last_proposal_ms = core._engine._state.batcher.last_proposal_ms
         self.pending_count = self.block_count = self.flood_count = 0
-        self.first_seen_ms = {}
+        self.first_seen_ms, self.held_proposals = {}, {}
+        state = core._engine._state
+        state.setup = replace(state.setup, pipeline=max(2, strategy.chain_length))
+        for host in world.honest_hosts if strategy.poses_as_legacy else ():
+            world.schedule_event(host, 0, PeerUp(node, is_legacy=True))
         core.block_builder = replace(core.block_builder, pool=self)
         core._engine._state.batcher = world.hostile[node] = self
         self._flood(world.chain.height)
         self._demand_view_change()
+        self._complain()
 
     @property
     def honest_state(self):
@@ -47,10 +61,12 @@ class Strategist:
         pass
 
     def next_proposal_ms(self, in_flight, last_ms):
+        if self.strategy.chain_length:
+            return last_ms + 10 if in_flight < self.strategy.chain_length else None
         safe_ms = self.honest_state.view_timer.timeout_ms * 85 // 100
         return None if in_flight > 1 else last_ms + min(self.strategy.pace_ms, safe_ms)
 
-    def select_for_block(self, transactions_max, _work_max):
+    def select_for_block(self, transactions_max, work_max):
         strategy, now_ms, pool = self.strategy, self.world.now_ms, self.core.pool
         self.block_count += 1
         served, padding, turns = [], [], []
@@ -72,7 +88,7 @@ class Strategist:
                 served += ripe[: max(1, transactions_max * strategy.serve_percent // 100)]
         if strategy.fills_blocks:
             served, padding = list(filter(None, chain(*zip_longest(*turns)))), []
-        selected = (served + padding)[:transactions_max]
+        selected = fill_block(served + padding, transactions_max, work_max)
         pool.mark_proposed([body.body_id for body in selected])
         return selected
 
@@ -88,10 +104,14 @@ class Strategist:
         strategy, world = self.strategy, self.world
         if to not in self.honest:
             return [frame]
-        if to in self.honest[::-1][: min(strategy.starved_count, world.plan.faults_max)]:
+        if to in self._list_starved():
             return []
         if frame[0] == Channel.CONSENSUS:
             message = MESSAGE.decode(frame[1:])
+            if isinstance(message, Complaint):
+                return []
+            if isinstance(message, Proposal) and strategy.chain_length:
+                return self._hold_proposal(to, frame)
             if isinstance(message, Vote) and message.view % world.plan.members in self.honest:
                 return [frame] if strategy.votes else []
             if not isinstance(message, NewView):
@@ -101,6 +121,38 @@ class Strategist:
         world.schedule(strategy.lag_ms, lambda: world.send_as_byzantine(self.node, to, frame))
         return []
 
+    def _list_starved(self):
+        plan, candidates = self.world.plan, self.honest[::-1]
+        if self.strategy.starves_successor:
+            candidates.sort(key=lambda node: (node - max(plan.hostile)) % plan.members)
+        return candidates[: min(self.strategy.starved_count, plan.faults_max)]
+
+    def _hold_proposal(self, to, frame):
+        held = self.held_proposals.setdefault(to, [])
+        held.append(frame)
+        return self.held_proposals.pop(to)[::-1] if len(held) == self.strategy.chain_length else []
+
+    def _list_recipients(self, group):
+        leader = self.honest_state.leader
+        followers = [node for node in self.honest if node != leader]
+        return {
+            "all": self.honest,
+            "leader": [leader],
+            "followers": followers,
+            "one follower": followers[:1],
+            "each in turn": [self.honest[self.world.now_ms // 1_000 % len(self.honest)]],
+        }[group]
+
+    def _complain(self):
+        world, state = self.world, self.honest_state
+        if self.strategy.complains_to == "nobody" or world.healed:
+            return
+        if state.leader in self.honest:
+            frame = pack(Channel.CONSENSUS, MESSAGE.encode(Complaint(0, state.view)))
+            for node in self._list_recipients(self.strategy.complains_to):
+                world.send_as_byzantine(self.node, node, frame)
+        world.schedule(300, self._complain)
+
     def _flood(self, height):
         strategy, world = self.strategy, self.world
         if strategy.flood_to == "nobody" or world.healed:
@@ -108,15 +160,7 @@ class Strategist:
         if strategy.floods_after_block and world.chain.height == height:
             world.schedule(2, lambda: self._flood(height))
             return
-        leader = self.honest_state.leader
-        followers = [node for node in self.honest if node != leader]
-        recipients = {
-            "all": self.honest,
-            "leader": [leader],
-            "followers": followers,
-            "one follower": followers[:1],
-            "each in turn": [self.honest[world.now_ms // 1_000 % len(self.honest)]],
-        }[strategy.flood_to]
+        leader, recipients = self.honest_state.leader, self._list_recipients(strategy.flood_to)
         size = max(1, world.plan.parameters.block_transactions_max * strategy.flood_percent // 100)
         size = min(size, FLOOD_TRANSACTIONS_MAX - self.flood_count)
         self.flood_count += size

@@ -29,7 +29,7 @@ CASES = {
     ("engine", "numbers"),
     [
         ("pbft", (6,)),
-        ("raft", (10, 12)),
+        ("raft", (8, 10)),
         pytest.param("pbft", range(8), marks=pytest.mark.long),
         pytest.param("raft", range(8, 16), marks=pytest.mark.long),
     ],

@@ -34,7 +34,7 @@ LONG = pytest.mark.long, pytest.mark.timeout(1_800)
 @pytest.mark.parametrize(
     ("engine", "numbers", "cases"),
     [
-        pytest.param("pbft", [9], COMMON_CASES, id="pbft"),
+        pytest.param("pbft", [3, 9], COMMON_CASES, id="pbft"),
         pytest.param("raft", [5, 18], COMMON_CASES, id="raft"),
         pytest.param("pbft", range(24), CASES, marks=LONG, id="pbft-long"),
         pytest.param("raft", range(24), CASES, marks=LONG, id="raft-long"),

@@ -55,6 +55,17 @@ class World(Kernel):
             life = host.incarnation
             self.schedule(for_ms, lambda: self._resume(host, life))
 
+    def keep_busy(self, host: Host, for_ms: int) -> None:
+        """Like `pause`, but add to a pause that is in progress."""
+        until_ms = host.paused_until_ms = max(host.paused_until_ms, self.now_ms) + for_ms
+        life = host.incarnation
+
+        def resume_if_done() -> None:
+            if host.paused_until_ms == until_ms:
+                self._resume(host, life)
+
+        self.schedule(until_ms - self.now_ms, resume_if_done)
+
     def _resume(self, host: Host, incarnation: int) -> None:
         if host.incarnation != incarnation:
             return

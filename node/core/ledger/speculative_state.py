@@ -69,13 +69,18 @@ class Layer:
         return self.result.next_epoch != NO_CHANGE
 
     def count_outcomes(self) -> dict[str, object]:
-        """Return the block's transaction counts for tracing: total, settled, and rejected by reason
-        code.
+        """Return the block's proposer and transaction counts for tracing: total, settled, and
+        rejected by reason code.
         """
         counts = Counter(self.changes.reasons)
         settled = counts.pop(0, 0)
         rejected = {BY_NUMBER[reason].code: count for reason, count in counts.items()}
-        return {"transactions": len(self.bodies), "settled": settled, "rejected": rejected}
+        return {
+            "proposer": self.header.proposer,
+            "transactions": len(self.bodies),
+            "settled": settled,
+            "rejected": rejected,
+        }
 
     def to_block_data(self) -> BlockData:
         """Return the block in the form used in proposals."""

@@ -1,46 +1,73 @@
-"""Shares a block's room between the banks that have pending transactions."""
+"""Shares a block's room between banks, and each bank's part between its accounts (fair queueing).
 
-from collections.abc import Iterator
-from itertools import islice
+The order does not depend on whom this leader has served before, because an overloaded network
+changes its leader every few blocks. It is a local policy, which followers do not check.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain, zip_longest
+from operator import itemgetter
 
 from tallystick.contracts.execution_cost import work_of
 from tallystick.node.core.events import CheckedBody
+from tallystick.node.core.mempool.work_estimates import WorkEstimates
 
 
-def select_round_robin(
-    queues: dict[int, Iterator[CheckedBody]], junk_key: int, transactions_max: int, work_max: int
-) -> list[CheckedBody]:
-    """Take transactions from the banks' queues in turn until a limit is reached.
+def order_fairly(
+    queues: Mapping[int, Sequence[CheckedBody]],
+    estimates: WorkEstimates,
+    transactions_max: int,
+    work_max: int,
+) -> Iterator[CheckedBody]:
+    """Merge the banks' queues into an order that is fair wherever the block's budget ends it.
 
-    After its first transaction, the queue `junk_key` gets only the room that the others leave.
+    If everything is expected to fit, each bank's transactions stay in their order of arrival.
+    Otherwise only each account's do.
     """
-    selected: list[CheckedBody] = []
-    digests: set[bytes] = set()
-    total_cost = 0
-    junk = None
-    share = 1  # one per bank first, so that expensive transactions cannot crowd out a bank
-    while queues and len(selected) < transactions_max:
-        cost_share = max(1, (work_max - total_cost) // len(queues))
-        for bank in list(queues):
-            served_count = 0
-            cost_before = total_cost
-            for body in islice(queues[bank], share):
-                served_count += 1  # noqa: SIM113  # also read after the loop
-                cost = work_of(body.transaction)
-                exceeds_budget = total_cost + cost > work_max
-                if len(selected) == transactions_max or (selected and exceeds_budget):
-                    return selected
-                if body.digest not in digests:
-                    digests.add(body.digest)
-                    selected.append(body)
-                    total_cost += cost
-                if total_cost - cost_before >= cost_share:
-                    break  # leave capacity for the other banks
-            else:
-                if served_count < share:  # the bank's queue is exhausted
-                    del queues[bank]
-        junk = queues.pop(junk_key, junk)
-        if junk is not None and not queues:
-            queues[junk_key], junk = junk, None
-        share = max(1, (transactions_max - len(selected)) // max(1, len(queues)))
-    return selected
+    costs = {
+        bank: [estimates.estimate_work(bank, body) for body in queue]
+        for bank, queue in queues.items()
+    }
+    total_count, total_work = sum(map(len, costs.values())), sum(map(sum, costs.values()))
+    if total_count <= transactions_max and total_work <= work_max:
+        return filter(None, chain.from_iterable(zip_longest(*queues.values())))
+    ranked = chain.from_iterable(_rank_queue(queues[bank], costs[bank]) for bank in queues)
+    return map(itemgetter(1), sorted(ranked, key=itemgetter(0)))
+
+
+def _rank_queue(
+    queue: Sequence[CheckedBody], costs: Sequence[int]
+) -> Iterator[tuple[int, CheckedBody]]:
+    """Yield a bank's transactions by their accounts' cumulative work, each with the bank's.
+
+    The oldest one's declared work does not count for its own rank, so that cheaper transactions
+    cannot overtake it indefinitely.
+    """
+    account_work: dict[bytes, int] = {}
+    ranks = []
+    for body, cost in zip(queue, costs, strict=True):
+        account = body.transaction.account
+        account_work[account] = account_work.get(account, 0) + cost
+        ranks.append(account_work[account])
+    head_start = work_of(queue[0].transaction)
+    ranks[0] -= head_start
+    bank_work = 0
+    for index in sorted(range(len(queue)), key=ranks.__getitem__):
+        bank_work += costs[index]
+        yield (bank_work - head_start if index == 0 else bank_work), queue[index]
+
+
+def fill_block(
+    bodies: Iterable[CheckedBody], transactions_max: int, work_max: int
+) -> list[CheckedBody]:
+    """Take transactions until a limit is reached, and of several with one digest only the first."""
+    selected: dict[bytes, CheckedBody] = {}
+    total_work = 0
+    for body in bodies:
+        if body.digest in selected:
+            continue
+        total_work += work_of(body.transaction)
+        if len(selected) == transactions_max or (selected and total_work > work_max):
+            break
+        selected[body.digest] = body
+    return list(selected.values())

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 import msgspec
 
+from tallystick.contracts.execution_cost import transaction_budget
 from tallystick.contracts.protocol_levels import LEVEL_KEY, decode_level
 from tallystick.contracts.state_machine import allowed_transaction_types
 from tallystick.network.wire.ids import BodyId
@@ -143,6 +144,7 @@ class Intake:
         submissions = batches.submissions
         body_ids = [body.body_id for body in layer.bodies]
         self._record_waste(map(BodyId, layer.changes.rejected_without_id))
+        self._update_work_estimates(layer)
         batches.remove(body_ids, step)
         reassign_banks(pool, ledger, layer)
         positions: Iterable[tuple[int, BodyId]] = enumerate(body_ids)
@@ -180,6 +182,12 @@ class Intake:
         if LEVEL_KEY in layer.changes.records:
             self._on_protocol_upgrade(header.height, step)
         pool.promote_eligible(header.time_ms + ledger.genesis.parameters.max_validity_ms)
+
+    def _update_work_estimates(self, layer: Layer) -> None:
+        pool, parameters = self.batches.pool, self.batches.ledger.genesis.parameters
+        pool.work_estimates.fade()
+        if layer.changes.work >= transaction_budget(parameters):
+            pool.record_full_block(layer.bodies, layer.changes.transaction_work)
 
     def _record_waste(self, ids: Iterable[BodyId]) -> None:
         """Charge the entry nodes of pending transactions that end without using their ids."""

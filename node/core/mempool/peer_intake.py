@@ -39,7 +39,6 @@ from tallystick.node.core.mempool.peer_quota import Allowances, PeerRateLimiter
 from tallystick.node.core.mempool.pending_upgrades import allowed_recipients
 from tallystick.node.core.mempool.pool import BANK_NOT_LOOKED_UP, Mempool, PendingTransaction
 from tallystick.node.core.mempool.proposal_relay import ProposalRelay
-from tallystick.node.core.mempool.resending import BACKLOG_LABEL
 from tallystick.node.core.mempool.tx_origins import NO_ENTRY_NODE, FromMember, PendingVerifications
 from tallystick.node.core.messages import (
     BODY_MESSAGE,
@@ -48,6 +47,7 @@ from tallystick.node.core.messages import (
     BodiesResponse,
     Forward,
     Held,
+    TransactionMessage,
 )
 
 RESPONSE_CHARGE_BYTES_MIN: Final = 16 * 1024
@@ -122,8 +122,6 @@ class PeerIntake:
     )
     """Rate limit on the transactions that each validator may request from us."""
     relay: ProposalRelay = field(default_factory=ProposalRelay)
-    announcements: dict[NodeId, bytes] = field(default_factory=dict)
-    """The backlog that each validator has last announced in this view; see `resending`."""
     _checking: dict[BodyId, bool] = field(default_factory=dict)
     """Transactions whose signatures are being verified, and whether each was forwarded again."""
     _forwarded_by: Counter[NodeId] = field(default_factory=Counter)
@@ -140,25 +138,22 @@ class PeerIntake:
     def __post_init__(self) -> None:
         self.filter = ForwardFilter(self.batches.ledger, self.batches.pool, self._checking)
 
-    def on_frame(
+    def on_message(
         self,
         sender: NodeId,
-        payload: bytes,
+        message: TransactionMessage,
         requested_ids: Container[BodyId],
         now_ms: int,
         step: Step,
     ) -> None:
-        """Handle one transaction message from a validator. Raises `Refused` if the payload cannot
-        be decoded.
+        """Handle one transaction message from a validator.
 
         `requested_ids` contains the transactions that we requested. Responses do not count against
         the sender's limit, so only these are accepted from a response.
         """
-        match BODY_MESSAGE.decode(payload):
+        match message:
             case Forward(bodies, needs_ack):
                 self._on_forward(sender, bodies, needs_ack, now_ms, step)
-            case BodiesResponse(bodies) if bodies[:1] == (BACKLOG_LABEL,):
-                self.announcements[sender] = b"".join(bodies[1:])
             case BodiesResponse(bodies):
                 requested = {key: raw for raw in bodies if (key := id_of(raw)) in requested_ids}
                 self._begin_check(sender, self._drop_known(requested), (), step, sign=False)

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from tallystick.common.errors import invariant
-from tallystick.consensus.engine_api import CensorshipDetected, Engine
+from tallystick.consensus.engine_api import Engine, UpgradeOverdue
 from tallystick.contracts.upgrade import required_ready_validators
 from tallystick.network.wire.ids import BodyId, Link, NodeId
 from tallystick.network.wire.transactions import RaiseLevel, Transaction
@@ -119,9 +119,9 @@ class PendingUpgrades:
         self._overdue_ticks = 0
         self.pool.requeue_proposed()
 
-    def detect_censorship(
+    def detect_overdue_upgrade(
         self, engine: Engine, connected_peers: Collection[NodeId]
-    ) -> CensorshipDetected | None:
+    ) -> UpgradeOverdue | None:
         """Return an event that tells the engine to replace a leader who has not proposed a pending
         upgrade, or None.
 
@@ -151,7 +151,7 @@ class PendingUpgrades:
             ]
             if not leader_is_unable or self.pool.node_id != min(candidates, default=None):
                 return None  # only one validator campaigns, to avoid a split vote
-        return CensorshipDetected(status.view, self.pool.look_up_bank(upgrade), leader_is_unable)
+        return UpgradeOverdue(status.view, leader_is_unable)
 
     def _find_unproposed_upgrade(self, leader: NodeId) -> CheckedBody | None:
         """Return the protocol upgrade that `leader` has yet to propose, or None."""

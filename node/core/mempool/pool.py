@@ -2,7 +2,7 @@
 banks and never proposes the same transaction twice.
 
 Duplicates are identified by digest. Every validator has every pending transaction, so any of them
-can lead. Blocks are filled round-robin across banks, so a bank that submits a large volume cannot
+can lead. Banks get equal shares of a full block, so a bank that submits a large volume cannot
 delay another bank's payment for long. `node.core.mempool.admission` validates transactions, and
 `node.core.mempool.client_waiters` tracks the clients that wait for them.
 """
@@ -10,20 +10,18 @@ delay another bank's payment for long. `node.core.mempool.admission` validates t
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
-from itertools import islice
-from operator import attrgetter
+from itertools import chain, islice
 
 from msgspec import Struct
 
-from tallystick.contracts.execution_cost import work_of
 from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.contracts.state_machine import allowed_transaction_types
 from tallystick.network.wire.bounds import TIME_MS_MAX
 from tallystick.network.wire.ids import BodyId, NodeId
 from tallystick.network.wire.transactions import RaiseLevel
 from tallystick.node.core.events import CheckedBody
-from tallystick.node.core.mempool.block_selection import select_round_robin
-from tallystick.node.core.mempool.work_shares import WorkShares
+from tallystick.node.core.mempool.block_selection import fill_block, order_fairly
+from tallystick.node.core.mempool.work_estimates import WorkEstimates
 
 OWN_WAITING_MAX = 1_500
 """Maximum number of non-final transactions from this node's own clients, including those being
@@ -122,9 +120,7 @@ class Mempool:
     """A lower bound on the deadlines of all pending transactions."""
     _bank_transaction: PendingTransaction | None = None
     _only_junk_up_to: int = 0
-    _block_limits: tuple[int, int] = (0, 0)
-    """The arguments of the last `select_for_block`."""
-    _work_shares: WorkShares | None = None
+    work_estimates: WorkEstimates = field(default_factory=WorkEstimates)
 
     def __len__(self) -> int:
         return len(self._transactions)
@@ -350,24 +346,20 @@ class Mempool:
         return previous_batches
 
     def select_for_block(self, transactions_max: int, work_max: int) -> list[CheckedBody]:
-        """Select transactions for the next block, round-robin across banks and oldest first.
+        """Select transactions for the next block, in the order of `block_selection`.
 
         The bank with the oldest transaction goes first. Transactions without a known bank go last,
         so that a copy of a payment signed with the wrong keys cannot displace the original.
         Selected transactions stay in the mempool until `remove`, and can be selected again after
         `requeue_proposed`.
         """
-        queues: dict[int, Iterator[CheckedBody]] = {
-            bank: map(attrgetter("body"), queue)
+        queues = {
+            bank: [pending.body for pending in queue]
             for bank, queue in self._build_bank_queues().items()
         }
-        self._block_limits = transactions_max, work_max
-        if self._work_shares is None and len(queues) > transactions_max:
-            self._work_shares = WorkShares(UNKNOWN_BANK, *self._block_limits)
-        if self._work_shares is not None:
-            selected = self._work_shares.select(queues)
-        else:
-            selected = select_round_robin(queues, UNKNOWN_BANK, transactions_max, work_max)
+        junk = queues.pop(UNKNOWN_BANK, [])
+        ordered = order_fairly(queues, self.work_estimates, transactions_max, work_max)
+        selected = fill_block(chain(ordered, junk), transactions_max, work_max)
         self.mark_proposed([body.body_id for body in selected])
         return selected
 
@@ -379,7 +371,6 @@ class Mempool:
     ) -> None:
         """Take back the selected transactions that a new block's budget did not cover.
 
-        Once work and not the count has ended a block, banks share the next ones by work.
         `transaction_work` is the metered work of each included transaction, or empty.
         """
         if left_out:
@@ -389,14 +380,13 @@ class Mempool:
                 for body_id, pending in self._transactions.items()
                 if body_id in proposable_ids
             }
-        if not self._proposable:
-            self._work_shares = None
-        elif self._work_shares is None and 0 < len(included) < self._block_limits[0]:
-            self._work_shares = WorkShares(UNKNOWN_BANK, *self._block_limits)
-        if self._work_shares is not None:
-            work = transaction_work or [work_of(body.transaction) for body in included]
-            executed = zip(self.list_banks(included), included, work, strict=True)
-            self._work_shares.record_block(executed, self._build_bank_queues())
+            self.record_full_block(included, transaction_work)
+
+    def record_full_block(self, bodies: Sequence[CheckedBody], work: Sequence[int]) -> None:
+        """Learn from a block that has spent its budget. `work` is empty if it was not metered."""
+        if work:
+            executed = zip(self.list_banks(bodies), bodies, work, strict=True)
+            self.work_estimates.record_full_block(executed)
 
     def _build_bank_queues(self) -> dict[int, list[PendingTransaction]]:
         """Return each bank's unproposed transactions, oldest first. Banks are ordered by their
@@ -429,31 +419,27 @@ class Mempool:
         cached = self._bank_transaction
         if cached is not None and self._transactions.get(cached.body.body_id) is cached:
             return cached
-        for body_id, pending in reversed(self._transactions.items()):
+        for pending in reversed(self._transactions.values()):
             if pending.number <= self._only_junk_up_to:
                 break
-            is_excluded = body_id in self._too_early or body_id in self.deferred
-            if not (is_excluded or body_id in self.attached or self.bank(pending) == UNKNOWN_BANK):
+            if self._is_awaited(pending):
                 self._bank_transaction = pending
                 return pending
         self._only_junk_up_to = self.arrival_count
         return None
 
+    def find_oldest_bank_transaction(self) -> PendingTransaction | None:
+        """Return the oldest orderable transaction of any bank, even if it has been proposed."""
+        return next(filter(self._is_awaited, self._transactions.values()), None)
+
+    def _is_awaited(self, pending: PendingTransaction) -> bool:
+        body_id = pending.body.body_id
+        if body_id in self._too_early or body_id in self.deferred or body_id in self.attached:
+            return False
+        return self.bank(pending) != UNKNOWN_BANK
+
     def is_proposable(self, body_id: BodyId) -> bool:
         return body_id in self._proposable
-
-    def oldest_by_bank(self) -> dict[int, tuple[BodyId, int]]:
-        """Return the id and arrival number of each bank's oldest unproposed transaction."""
-        oldest = {bank: queue[0] for bank, queue in self._build_bank_queues().items()}
-        return {bank: (pending.body.body_id, pending.number) for bank, pending in oldest.items()}
-
-    @property
-    def oldest_arrival_number(self) -> int:
-        """The arrival number of the oldest pending transaction, or the next number to be assigned
-        if the mempool is empty.
-        """
-        first = next(iter(self._transactions.values()), None)
-        return self.arrival_count + 1 if first is None else first.number
 
     def list_oldest(self, arrived_before: int, count: int) -> tuple[list[bytes], int]:
         """Return up to `count` of the oldest raw transactions whose arrival number is at most

@@ -1,10 +1,8 @@
 """Checks a transaction against the certified state before it is ordered: whether it is a duplicate,
 whether it would be rejected, and which bank it belongs to.
 
-Leaders select transactions round-robin across banks, and the other validators check that they do
-(`node.core.proposals.censorship_detection`), so all validators must attribute a payment to the same
-bank. They do, except briefly when one has seen a final block and another has not. The contracts
-check everything again at execution.
+Leaders share blocks between banks (`node.core.mempool.block_selection`). The contracts check
+everything again at execution.
 """
 
 from functools import partial

@@ -63,10 +63,6 @@ class PendingVerifications:
     _origins: dict[int, Origin] = field(default_factory=dict)
     _last_token: int = 0
 
-    @property
-    def is_verifying(self) -> bool:
-        return bool(self._origins)
-
     def begin(self, origin: Origin) -> int:
         """Register a new verification and return its token."""
         self._last_token += 1

@@ -1,4 +1,4 @@
-"""Builds the leader's proposal by selecting pending transactions round-robin across banks and
+"""Builds the leader's proposal by selecting pending transactions fairly across banks and
 executing them on the parent's state.
 
 `consensus.block_batching` decides when a block is due, and `node.core.proposals.validation`

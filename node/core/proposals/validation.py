@@ -13,6 +13,7 @@ those are rejected within the block, so an honest leader is not refused for them
 voting belong to the consensus engine.
 """
 
+from bisect import bisect_left
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -91,6 +92,8 @@ class ProposalValidator:
     _proposers: dict[BodyId, NodeId] = field(default_factory=dict)
     """The proposer of each missing transaction that has not been requested yet."""
     _last_asked_proposer: NodeId | None = None
+    _leader: NodeId | None = None
+    """The PBFT leader since the last view change. It proposes the carried-over blocks again."""
     _transaction_request_count: int = 0
     _block_request_count: int = 0
 
@@ -172,10 +175,17 @@ class ProposalValidator:
         """Discard the deferred validations on a view change. The engine requests again any that it
         still needs.
         """
+        self._leader = None
         self._deferred.clear()
         self._missing_by_block.clear()
         self.missing_bodies.clear()
         self.missing_blocks.clear()
+
+    def ask_previous_leaders_last(self, leader: NodeId, peers: list[NodeId]) -> None:
+        """Continue requests at a new leader, because its predecessor may be withholding data."""
+        self._leader = leader
+        request_count = len(peers) + bisect_left(peers, leader) - 1
+        self._transaction_request_count = self._block_request_count = request_count
 
     def discard_finalized(self, keep_requests: bool) -> None:
         """Discard the cached proposals at or below the height of the last final block.
@@ -225,11 +235,21 @@ class ProposalValidator:
         """
         block_hash = request.block.link
         layer = self.ledger.layers[block_hash]
+        if not request.fresh:
+            self._mark_chain_proposed(block_hash)
         is_complete = len(get_block_content(request.block).ids) == 32 * len(layer.bodies)
         complete_block = None if is_complete else encode_block(layer.to_block_data())
         return BlockValidated(
             request.view, block_hash, ValidationResult.AGREE, block_hash, complete_block
         )
+
+    def _mark_chain_proposed(self, block_hash: Link) -> None:
+        """Mark the transactions of a carried-over block and its non-final ancestors as proposed.
+        They would otherwise take up the room in the new leader's first blocks.
+        """
+        while (layer := self.ledger.layers.get(block_hash)) is not None:
+            self.pool.mark_proposed([body.body_id for body in layer.bodies])
+            block_hash = Link(layer.header.parent_link)
 
     def _compute_validation_result(
         self, block_hash: Link, deferred: _DeferredValidation, now_ms: int, step: Step
@@ -328,6 +348,8 @@ class ProposalValidator:
             self._next_request_ms = request_ms
             self._proposers.clear()
         proposer = NodeId(self.uncommitted[block_hash].header.proposer)
+        if self._leader is not None:
+            proposer = self._leader
         for body_id in missing_ids:
             if body_id not in self.missing_bodies:
                 self.missing_bodies[body_id], self._proposers[body_id] = request_ms, proposer

@@ -102,9 +102,10 @@ class CatchUp:
         if certificate.height > max(self.ledger.height, self.target.height if self.target else 0):
             self.target = certificate
 
-    def on_view_entered(self, now_ms: int) -> None:
-        if self.ledger.genesis.engine == "pbft":
-            self._urgent_until_ms = now_ms + CATCH_UP_TIMEOUT_MS
+    def on_view_entered(self, leader: NodeId, now_ms: int) -> None:
+        """Retry sooner, and ask the previous leaders last, who may have withheld the blocks."""
+        self._turn, self._keeps_turn_until_ms = leader - 1, None
+        self._urgent_until_ms = now_ms + CATCH_UP_TIMEOUT_MS
 
     def _compute_retry_ms(self, requested_ms: int) -> int:
         is_urgent = self.is_behind and requested_ms < self._urgent_until_ms

@@ -13,19 +13,29 @@ from tests.sim.checkers import require
 from tests.sim.hosts import Host
 from tests.sim.plan import Plan
 
-WAIT_MS_PER_LEADER = 20_000
+RECOVERY_MS_PER_LEADER = 20_000
 
 
 def compute_wait_ms_max(plan: Plan) -> int:
-    """Return the promised bound, which doubles if two malicious validators lead in a row."""
+    """Return the promised bound: five seconds, and three for each further malicious validator."""
+    wait_ms = 2_000 + 3_000 * max(1, len(plan.hostile))
+    return wait_ms * max(1_000, plan.parameters.view_timeout_ms) // 1_000
+
+
+def compute_recovery_ms_max(plan: Plan) -> int:
+    """Return the bound while validators still recover from faults, or run the previous release.
+    It doubles if two malicious validators lead in a row.
+    """
     in_a_row = any((node + 1) % plan.members in plan.hostile for node in plan.hostile)
-    return WAIT_MS_PER_LEADER * (2 if in_a_row else 1)
+    return RECOVERY_MS_PER_LEADER * (2 if in_a_row else 1)
 
 
 @dataclass(slots=True)
 class WaitingTimeChecker:
     wait_ms_max: int
     stable_since_ms: int | None = None
+    flooders: set[bytes] = field(default_factory=set)
+    """Accounts that overload the network. Their own transactions may wait."""
     _submitted: deque[tuple[int, Host, BodyId]] = field(default_factory=deque)
 
     def on_submitted(self, host: Host, body_id: BodyId, now_ms: int) -> None:
@@ -38,17 +48,19 @@ class WaitingTimeChecker:
         while self._submitted and self._submitted[0][0] < cutoff_ms:
             submitted_ms, host, body_id = self._submitted.popleft()
             require(
-                not _is_waiting(host, body_id),
+                not _is_waiting(host, body_id, self.flooders),
                 "I14",
                 f"a payment submitted to {host.name} at {submitted_ms} still waits at {now_ms}",
             )
 
 
-def _is_waiting(host: Host, body_id: BodyId) -> bool:
+def _is_waiting(host: Host, body_id: BodyId, flooders: set[bytes]) -> bool:
     core = host.core
     if not (host.honest and isinstance(core, Replica) and core.is_voter):
         return False
     pending = core.pool.get(body_id)
     if pending is None or body_id in core.pool.deferred:
+        return False
+    if pending.body.transaction.account in flooders:
         return False
     return core.pool.look_up_bank(pending.body) != UNKNOWN_BANK

@@ -32,6 +32,7 @@ from tallystick.consensus.engine_api import (
 from tallystick.consensus.pbft import Pbft
 from tallystick.consensus.pbft.messages import (
     MESSAGE,
+    Complaint,
     Message,
     NewView,
     Proposal,
@@ -329,6 +330,14 @@ class PbftCluster:
         self.now_ms += after_ms
         for node in nodes or tuple(self.validators):
             self.handle_event(node, engine_api.Tick())
+
+    def leave_view(self, *nodes: int) -> None:
+        """Make validators leave their views, by complaints that the others never hear of."""
+        for node in nodes:
+            state = self.engine(node)._state
+            complaint = Complaint(state.setup.epoch, state.view)
+            for peer in state.members:
+                self.handle_event(node, message_event(peer, complaint))
 
     def run(self, for_ms: int, rule: DeliveryFilter = lambda _, __, ___: True) -> None:
         """Alternate message delivery and ticks in steps of 10 ms."""

@@ -183,8 +183,7 @@ def test_next_epoch_starts_at_view_zero_without_certificate() -> None:
     engine = cluster.engine(2)
     assert (engine.status().view, engine.status().final_height) == (0, 2)
     cluster.drop_messages()
-    cluster.tick(2_000, 2)
-    cluster.tick(2_000, 2)
+    cluster.leave_view(2)
     (change,) = cluster.queued_messages(ViewChange, sender=2)
     assert (change.epoch, change.view, change.certificate) == (1, 1, None)
 

@@ -235,7 +235,8 @@ def test_nothing_is_signed_while_awaiting_replies() -> None:
     cluster.tick(20 * TIMING.view_timeout_ms, 1)
     for event in (
         engine_api.HandOver(),
-        engine_api.CensorshipDetected(View(0), 1),
+        engine_api.UpgradeOverdue(View(0)),
+        engine_api.TransactionDelayed(0, 0),
         engine_api.ReadIndex(1),
     ):
         cluster.handle_event(1, event)
@@ -295,7 +296,7 @@ def test_node_halts_if_rollback_lost_its_view_change() -> None:
     cluster.announce_work()
     cluster.deliver()
     backup = copy_disk(cluster, 1)
-    cluster.handle_event(1, engine_api.CensorshipDetected(View(0), 1))
+    cluster.leave_view(1)
     cluster.deliver(lambda sender, to, message: isinstance(message, ViewChange) and sender == 1)
     roll_back_disk(cluster, 1, backup)
     cluster.deliver()

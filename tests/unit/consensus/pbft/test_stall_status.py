@@ -84,8 +84,7 @@ def test_missing_view_changes_are_reported() -> None:
     cluster = PbftCluster()
     cluster.announce_work()
     cluster.drop_messages()
-    cluster.tick(1_000, 1)
-    cluster.tick(1_000, 1)
+    cluster.leave_view(1)
     status = waiting_status(cluster, 1)
     assert status.phase is Phase.VIEW_CHANGES
     assert status.awaited == (0, 1, 2, 3)  # its own view change is not durable yet
@@ -98,8 +97,7 @@ def test_missing_new_view_message_from_leader_is_reported() -> None:
     cluster = PbftCluster()
     cluster.announce_work()
     cluster.drop_messages()
-    for node in (2, 3, 0, 2, 3, 0):
-        cluster.tick(400, node)
+    cluster.leave_view(2, 3, 0)
     cluster.deliver(lambda _, to, message: isinstance(message, ViewChange) and to != 1)
     status = waiting_status(cluster, 2)
     assert (status.phase, status.awaited, status.needed) == (Phase.NEW_VIEW, (1,), 1)
@@ -123,8 +121,7 @@ def test_leader_missing_latest_block_reports_waiting_for_peers() -> None:
         )
     )
     cluster.drop_messages()
-    for node in (0, 2, 3, 0, 2, 3):
-        cluster.tick(400, node)
+    cluster.leave_view(0, 2, 3)
     cluster.deliver(lambda _, __, message: isinstance(message, ViewChange | NewView))
     status = waiting_status(cluster, 1)
     assert (status.phase, status.awaited, status.needed) == (Phase.TIP, (0, 2, 3), 1)

@@ -77,7 +77,7 @@ def test_view_change_after_restart_has_commit_certificate() -> None:
     cluster.crash(1)
     cluster.restart(1)
     cluster.drop_messages()
-    cluster.tick(2 * TIMEOUT)
+    cluster.leave_view(1)
     change = cluster.queued_messages(ViewChange, 1)[0]
     assert change.certificate is not None
     assert change.certificate.height == 1
@@ -213,7 +213,7 @@ def changing_view() -> PbftCluster:
     """
     cluster = PbftCluster(4)
     cluster.announce_work()
-    cluster.tick(TIMEOUT, 3)
+    cluster.leave_view(3)
     assert cluster.engine(3).status().view == 1
     cluster.drop_messages()
     return cluster
@@ -316,7 +316,7 @@ def test_commit_votes_from_abandoned_view_still_finalize_block() -> None:
     cluster.deliver(lambda _, __, message: not is_commit(message))
     link = cluster.engine(3)._state.own_prepares[Height(1)]
     cluster.drop_messages()
-    cluster.tick(TIMEOUT, 3)
+    cluster.leave_view(3)
     assert cluster.engine(3).status().view == 1
     for signer in (0, 1, 2):
         cluster.handle_event(
@@ -381,6 +381,7 @@ def test_restarted_leader_starts_view_change() -> None:
 
 def test_next_leader_that_restarts_while_it_waits_rejoins_with_one_change():
     cluster = PbftCluster(4)
+    cluster.leave_view(1)
     cluster.run(600, excluding_nodes(1))
     assert [cluster.engine(node).status().view for node in range(4)] == [0, 1, 0, 0]
     cluster.crash(1)
@@ -458,6 +459,7 @@ def test_validator_in_later_view_counts_towards_quorum() -> None:
     cluster.drop_messages()
     cluster.now_ms = deadline
     cluster.tick(0, 1)
+    cluster.deliver()
     assert cluster.engine(1).status().view == 2
 
 
@@ -471,7 +473,7 @@ def test_view_change_targets_view_after_certificate() -> None:
         3, message_event(0, Decided(make_certificate(Phase.COMMIT, 1, 1, link, GENESIS, (0, 1, 2))))
     )
     cluster.handle_event(3, engine_api.WorkWaiting(1, 1, 1))
-    cluster.tick(TIMEOUT, 3)
+    cluster.leave_view(3)
     changes = cluster.queued_messages(ViewChange, 3)
     assert [change.view for change in changes] == [2]
     assert changes[0].certificate is not None
@@ -484,7 +486,7 @@ def test_retransmissions_wait_for_disk_sync() -> None:
     """
     cluster = PbftCluster(4)
     cluster.announce_work()
-    cluster.tick(TIMEOUT, 3)
+    cluster.leave_view(3)
     effects = cluster.handle_event(3, engine_api.PeerUp(NodeId(1)))
     sends = [effect for effect in effects if isinstance(effect, engine_api.SendMessage)]
     changes = [send for send in sends if isinstance(MESSAGE.decode(send.message), ViewChange)]

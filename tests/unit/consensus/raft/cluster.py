@@ -74,7 +74,7 @@ from tests.unit.consensus.raft.fake_replica import (
 _TRACE_NAMES = {
     "MessageReceived": "Heard",
     "BlockValidated": "Judged",
-    "CensorshipDetected": "Unfair",
+    "UpgradeOverdue": "Unfair",
 }
 """Fixed labels for events in the trace digest, so that digests are comparable across releases."""
 

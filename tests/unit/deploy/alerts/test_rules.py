@@ -96,7 +96,7 @@ TRIGGERS = {
     "NodeDown": ('up{tallystick="member"}', "0"),
     "ObserverDown": ('up{tallystick="observer"}', "0"),
     "NothingSettles": ('tallystick_block_age_seconds{tallystick="member"}', "11"),
-    "PaymentsDelayed": ("tallystick_oldest_pending_seconds{}", "21"),
+    "PaymentsDelayed": ("tallystick_oldest_pending_seconds{}", "4"),
     "ValidatorNotVoting": ("tallystick_not_voting_seconds{}", "91"),
     "NodeHalted": ("tallystick_halted{}", "1"),
     "CutOff": ("tallystick_quorum_missing{}", "1"),

@@ -3,8 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
+from tallystick.consensus.pbft.messages import Complaint
 from tallystick.network.wire.genesis import Parameters
-from tallystick.node.core import progress_monitor
+from tallystick.node.core.mempool import pending_age
 from tallystick.node.core.messages import Forward
 from tests.unit.node.core.replica_network import ReplicaNetwork
 
@@ -34,7 +35,7 @@ def test_healthy_network_reports_no_wait(engine):
 
 
 def test_pending_age_is_that_of_the_oldest_payment_and_ignores_junk(monkeypatch):
-    monkeypatch.setattr(progress_monitor, "SAMPLES_MAX", 3)
+    monkeypatch.setattr(pending_age, "SAMPLES_MAX", 1)
     network = start_network()
     network.cut = {(2, node) for node in range(4)}
     network.deliver_bodies(3, 2, Forward((network.sign(network.transfer(), 99),)))
@@ -55,6 +56,8 @@ def test_validator_that_left_the_view_alone_reports_it_until_it_votes():
     network.cut = unheard | {(node, 2) for node in range(4)}
     network.advance_time(3_000)
     assert list_durations(network)[2] == (0, 0), "it has seen no block"
+    for peer in (1, 3):  # who then restart, and forget their complaints
+        network.deliver_consensus(peer, 2, Complaint(0, 0))
     network.cut = set()
     network.advance_time(3_000)
     status = network.get_replica(2).status()

@@ -1,30 +1,24 @@
 """Tests the measurement of the time that a quorum needs to answer."""
 
 from tallystick.node.core.effect_collector import Step
-from tallystick.node.core.messages import BODY_MESSAGE, Held
+from tallystick.node.core.legacy_probes import unwrap_legacy_probe
+from tallystick.node.core.messages import BODY_MESSAGE, Held, Probe
 from tallystick.node.core.round_trip import (
     ROUND_TRIP_MS_MAX,
     ROUND_TRIPS_PER_BLOCK,
-    SAMPLE_COUNT,
+    TERM_SAMPLE_COUNT,
+    TIMEOUT_SAMPLE_COUNT,
     RoundTripMeter,
-    is_round_trip_message,
 )
 
 QUORUM = 3
 
 
-def send_probe(meter, now_ms):
-    step = Step()
-    meter.send_probe(now_ms, step)
-    return step.after[0].frame[1:]
-
-
 def measure(meter, now_ms, replies):
     """Send a probe, and deliver a reply for each (peer, delay)."""
-    step = Step()
-    RoundTripMeter().on_message(0, send_probe(meter, now_ms), QUORUM, now_ms, step)
+    meter.send_probe(now_ms, Step())
     for peer, delay_ms in replies:
-        meter.on_message(peer, step.after[0].frame[1:], QUORUM, now_ms + delay_ms, Step())
+        meter.on_probe(peer, Probe(now_ms, is_reply=True), QUORUM, now_ms + delay_ms, Step())
     return meter.block_time_ms // ROUND_TRIPS_PER_BLOCK
 
 
@@ -38,7 +32,7 @@ def connect_meter(*peers):
     meter = RoundTripMeter()
     meter.peers.set_members(range(4))
     for peer in peers:
-        meter.peers.on_connected(peer)
+        meter.peers.on_connected(peer, is_legacy=True)
     return meter
 
 
@@ -61,21 +55,34 @@ def test_validator_that_reconnects_may_have_been_downgraded():
 def test_long_result_ends_after_quick_ones_or_with_age():
     meter, slow, quick = RoundTripMeter(), [(1, 800), (2, 800)], [(1, 5), (2, 5)]
     measure(meter, 0, slow)
-    results = [measure(meter, 1_000 * (1 + number), quick) for number in range(SAMPLE_COUNT)]
-    assert results == [800] * (SAMPLE_COUNT - 1) + [5]
+    results = [
+        measure(meter, 1_000 * (1 + number), quick) for number in range(TIMEOUT_SAMPLE_COUNT)
+    ]
+    assert results == [800] * (TIMEOUT_SAMPLE_COUNT - 1) + [5]
     assert measure(meter, 10_000, slow) == 800
     assert measure(meter, 11_000 + ROUND_TRIP_MS_MAX, []) == 0
 
 
 def test_replies_are_limited_per_peer():
-    meter, step, probe = RoundTripMeter(), Step(), send_probe(RoundTripMeter(), 0)
+    meter, step, probe = RoundTripMeter(), Step(), Probe(0, is_reply=False)
     for peer in (1, 1, 1, 2):
-        meter.on_message(peer, probe, QUORUM, 0, step)
+        meter.on_probe(peer, probe, QUORUM, 0, step)
     assert [reply.to for reply in step.after] == [1, 2]
 
 
-def test_probe_is_an_acknowledgement_that_earlier_releases_can_decode():
-    probe = send_probe(RoundTripMeter(), 0)
-    assert is_round_trip_message(probe)
-    assert isinstance(BODY_MESSAGE.decode(probe), Held)
-    assert not is_round_trip_message(BODY_MESSAGE.encode(Held(bytes(32), bytes(64))))
+def test_terms_grow_only_while_every_recent_round_trip_is_long():
+    meter, results = RoundTripMeter(), []
+    for number, delay_ms in enumerate([800] * TERM_SAMPLE_COUNT + [5, 800]):
+        measure(meter, 1_000 * number, [(1, delay_ms), (2, delay_ms)])
+        results.append(meter.shortest_ms)
+    assert results == [0] * (TERM_SAMPLE_COUNT - 1) + [800, 5, 5]
+
+
+def test_only_a_legacy_peer_is_probed_in_the_form_of_its_release():
+    meter, step = connect_meter(1), Step()
+    meter.peers.on_connected(2)
+    meter.send_probe(7, step)
+    legacy, current = [BODY_MESSAGE.decode(sent.frame[1:]) for sent in step.after]
+    assert legacy == Held(b"tallystick/round-trip/1?" + (7).to_bytes(8, "big"), bytes(64))
+    assert current == unwrap_legacy_probe(legacy) == Probe(7, is_reply=False)
+    assert isinstance(unwrap_legacy_probe(Held(bytes(32), bytes(64))), Held)

@@ -299,7 +299,7 @@ def test_bank_lookup_is_lazy_and_happens_once() -> None:
         pool.add(transaction)
     assert lookups == [local.body], "its bank's room is counted"
     assert pool.remaining_bank_capacity(5) == BANK_WAITING_MAX - 1
-    assert pool.oldest_by_bank() == {5: (local.body.body_id, 1)}
+    assert pool._build_bank_queues()[5][0] is local
     assert list_banks(pool, pool.select_for_block(5, 10_000)) == [5, 5]
     assert lookups == [local.body, forwarded.body]
 
@@ -358,10 +358,8 @@ def test_excluded_transactions_return_to_pool_in_order() -> None:
     assert pool.select_for_block(10, 10_000)[:2] == taken[1:]
 
 
-def test_banks_take_turns_with_single_transaction_blocks() -> None:
-    pool, served = build_pool(0, 0, 0, 0, 1, 1, 2), []
-    for _ in range(5):
-        taken = pool.select_for_block(10, 10_000)
-        served += list_banks(pool, taken[:1])
-        pool.requeue_left_out(taken[:1], taken[1:])
-    assert served == [0, 1, 2, 0, 1]
+def test_bank_that_has_spent_a_whole_block_goes_last_in_the_next() -> None:
+    pool = build_pool(0, 0, 1, 1, 2)
+    taken = pool.select_for_block(10, 10_000)
+    pool.requeue_left_out(taken[:1], taken[1:], [10_000])
+    assert list_banks(pool, pool.select_for_block(10, 10_000)) == [1, 2, 1, 0]

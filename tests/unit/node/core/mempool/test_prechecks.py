@@ -44,7 +44,7 @@ def test_key_replacement_reassigns_pending_payments() -> None:
     )
     assert network.submit_one(0, network.sign(rotation, OLD)).state == "final"
     assert (old_key_payment.bank, new_key_payment.bank, unrelated.bank) == (UNKNOWN_BANK, BANK, 2)
-    assert network.get_replica(3).pool.oldest_by_bank().keys() == {UNKNOWN_BANK, BANK, 2}
+    assert network.get_replica(3).pool._build_bank_queues().keys() == {UNKNOWN_BANK, BANK, 2}
 
 
 def test_opening_account_assigns_pending_payment_to_bank() -> None:
@@ -76,15 +76,15 @@ def test_reassigned_transaction_keeps_order_and_counts_toward_new_quota() -> Non
     capacity = pool.remaining_bank_capacity(1), pool.remaining_bank_capacity(2)
     pool.reassign_bank(first, 2)
     pool.reassign_bank(first, 2)
-    assert pool.oldest_by_bank() == {1: (third.body.body_id, 3), 2: (first.body.body_id, 1)}
+    assert pool._build_bank_queues() == {1: [third], 2: [first, second]}
     assert (pool.remaining_bank_capacity(1), pool.remaining_bank_capacity(2)) == (
         capacity[0] + 1,
         capacity[1] - 1,
     )
     pool.mark_proposed([second.body.body_id])
     pool.reassign_bank(second, 1)
-    assert pool.oldest_by_bank()[1] == (third.body.body_id, 3), "it is in a proposal"
+    assert pool._build_bank_queues()[1] == [third], "it is in a proposal"
     pool.requeue_proposed()
-    assert pool.oldest_by_bank()[1] == (second.body.body_id, 2)
+    assert pool._build_bank_queues()[1] == [second, third]
     pool.remove([pending.body.body_id for pending in (first, second, third)])
-    assert (pool.proposable_count, pool.oldest_by_bank()) == (0, {})
+    assert (pool.proposable_count, pool._build_bank_queues()) == (0, {})

@@ -1,12 +1,11 @@
-"""Regression test that withholding transactions from an honest leader cannot force a view
-change.
-"""
+"""Regression test that a transaction which is withheld from the leader still becomes final."""
 
 from msgspec.structs import replace
 
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.events import Wait
 from tallystick.node.core.mempool.batch_forwarder import RESEND_COUNT
+from tallystick.node.core.mempool.prechecks import find_existing_outcome
 from tallystick.node.core.messages import Forward
 from tests.unit.node.core.replica_network import STEADY, ReplicaNetwork
 
@@ -19,7 +18,7 @@ def produce_blocks(cluster: ReplicaNetwork, count: int) -> None:
         cluster.advance_time(100)
 
 
-def test_withholding_transactions_from_leader_does_not_force_view_change() -> None:
+def test_transaction_withheld_from_leader_becomes_final() -> None:
     """Malicious validator 3 floods two followers with transactions that cannot be ordered yet, so
     that later ones are never forwarded. It then sends them one payment that the leader never
     receives.
@@ -39,7 +38,6 @@ def test_withholding_transactions_from_leader_does_not_force_view_change() -> No
         cluster.deliver_bodies(3, follower, Forward((withheld,)))
         assert len(cluster.get_replica(follower).pool) >= RESEND_COUNT
     produce_blocks(cluster, 45)
-    assert not [note for node in (1, 2) for note in cluster.get_node(node).find_traces("unfair")]
-    assert [cluster.get_replica(node).status().view for node in (0, 1, 2)] == [0, 0, 0]
+    assert find_existing_outcome(cluster.get_replica(0).ledger, cluster.bodies.check(withheld))
     assert cluster.get_replica(0).ledger.members.quorum == 3
     assert NodeId(3) not in cluster.get_replica(0).peers.up

@@ -381,7 +381,7 @@ def test_silent_peer_is_passed_over_quickly_in_a_new_view():
     catch_up.set_target(cluster.get_replica(0).ledger.blocks.certificate, 1_000)
     silent_peer, _ = catch_up.next_request(2_000, peers)
     assert catch_up.next_request(2_200, peers) is None
-    catch_up.on_view_entered(2_200)
+    catch_up.on_view_entered(NodeId(1), 2_200)
     request = catch_up.next_request(2_200, peers)
     assert request is not None
     assert request[0] != silent_peer

@@ -1,0 +1,94 @@
+"""Complaints, by which validators agree to leave a view before any of them stops voting in it.
+
+A validator repeats the complaint of f+1 validators, and leaves the view once a quorum has
+complained. That quorum includes f+1 honest validators, so all others follow. This is the
+amplification step of Bracha's reliable broadcast. Leaving at f+1 would let malicious validators
+strand an honest one, by adding their complaints to its own.
+
+Complaints decide only when `consensus.pbft.view_change` starts, which is safe at any time.
+"""
+
+from collections.abc import Iterable
+from enum import StrEnum
+
+from tallystick.consensus.engine_api import TransactionDelayed
+from tallystick.consensus.pbft.messages import Complaint, Decided
+from tallystick.consensus.pbft.state import PbftState
+from tallystick.network.wire.ids import NodeId, View
+
+
+class Cause(StrEnum):
+    """Why this validator complained. The values are metric labels."""
+
+    DELAY = "delay"
+    TIMEOUT = "timeout"
+    UNREACHABLE = "unreachable"
+    HANDOVER = "handover"
+    REJOIN = "rejoin"
+    UPGRADE = "upgrade"
+    REPEATED = "repeated"
+
+
+def complain(state: PbftState, view: View, cause: Cause) -> None:
+    """Ask the other validators to end `view`, unless we already have or cannot change views."""
+    own_id = state.setup.node_id
+    if _has_complained(state, own_id, view) or not state.may_sign:
+        return
+    record_complaint(state, own_id, view)
+    state.trace("complaint", view=view, leader=state.get_leader(view), cause=cause.value)
+    if state.final_certificate is not None:
+        # The leader may have withheld its blocks from a validator that the next view needs.
+        state.send(Decided(state.final_certificate))
+    send_complaint(state, state.connected)
+
+
+def send_complaint(state: PbftState, peers: Iterable[NodeId]) -> None:
+    """Send our current complaint, if any, to those of `peers` that can decode it."""
+    own_id = state.setup.node_id
+    if _has_complained(state, own_id, state.view):
+        for peer in sorted(set(peers) - state.legacy_peers):
+            state.send(Complaint(state.setup.epoch, state.complaints[own_id]), peer)
+
+
+def record_complaint(state: PbftState, sender: NodeId, view: View) -> None:
+    if view >= state.view and not _has_complained(state, sender, view):
+        state.complaints[sender] = view
+
+
+def on_transaction_delayed(state: PbftState, delay: TransactionDelayed, now_ms: int) -> None:
+    """As a follower, complain if the leader's term is over."""
+    term = state.current_term
+    if term is None or state.leader == state.setup.node_id or not state.has_quorum_connected:
+        return
+    if state.may_sign and term.is_over(delay, state.setup.timing, state.max_faulty, now_ms):
+        if state.final_height == term.start_height:
+            state.view_timer.expire()  # the view has failed, although its timeout is longer
+        complain(state, state.view, Cause.DELAY)
+
+
+def tally_complaints(state: PbftState) -> View | None:
+    """Add our complaint where it is due, and return the latest view that a quorum wants to end, or
+    None.
+    """
+    if not state.active and state.current_term is not None and _is_leader_unreachable(state):
+        complain(state, state.view, Cause.UNREACHABLE)
+    if _has_complained(state, state.leader, state.view):
+        complain(state, state.view, Cause.HANDOVER)
+    if not state.is_view_ending:
+        return None
+    supported_view = sorted(state.complaints.values(), reverse=True)[state.max_faulty]
+    complain(state, supported_view, Cause.REPEATED)
+    # A legacy peer cannot repeat a complaint, but it follows f+1 VIEW-CHANGE messages.
+    views = state.complaints | dict.fromkeys(state.legacy_peers, supported_view)
+    if len(views) < state.quorum:
+        return None
+    return sorted(views.values(), reverse=True)[state.quorum - 1]
+
+
+def _has_complained(state: PbftState, member: NodeId, view: View) -> bool:
+    return state.complaints.get(member, -1) >= view
+
+
+def _is_leader_unreachable(state: PbftState) -> bool:
+    is_connected = state.leader == state.setup.node_id or state.leader in state.connected
+    return state.has_quorum_connected and not is_connected

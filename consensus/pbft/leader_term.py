@@ -1,0 +1,43 @@
+"""Decides how long a leader stays in office while transactions wait.
+
+Only the waiting time counts. A follower does not ask why a transaction waits, because a malicious
+leader could imitate any excuse. `docs/concepts/consensus.md` derives the resulting bound.
+"""
+
+from dataclasses import dataclass
+
+from tallystick.consensus.engine_api import WAIT_MS_MIN, Timing, TransactionDelayed
+from tallystick.network.wire.ids import Height, View
+
+ROUND_TRIPS_PER_WAIT = 4
+"""A payment needs two round trips, and may first have to wait for the previous block."""
+
+WAITS_PER_TERM = 2
+"""A new leader needs time to take over before it can work off the backlog."""
+
+DOUBLINGS_MAX = 6
+"""The limit on doubling a term, which is then far longer than any view timeout."""
+
+
+@dataclass(frozen=True, slots=True)
+class LeaderTerm:
+    """A leader's time in office. It starts when a quorum has left the previous view, so a leader
+    gains nothing by delaying its NEW-VIEW message.
+    """
+
+    view: View
+    started_ms: int
+    start_height: Height
+    failed_terms: int = 0
+    """Number of consecutive terms before this one in which no block became final."""
+
+    def is_over(self, delay: TransactionDelayed, timing: Timing, faults: int, now_ms: int) -> bool:
+        """Return whether a transaction has waited too long, and the leader has had its time.
+
+        That time doubles after every f+1 failed terms, because one of them had an honest leader.
+        """
+        measured_ms = ROUND_TRIPS_PER_WAIT * delay.round_trip_ms
+        wait_ms = max(WAIT_MS_MIN, timing.view_timeout_ms, measured_ms)
+        doublings = min(self.failed_terms // (faults + 1), DOUBLINGS_MAX)
+        term_ms = (WAITS_PER_TERM * wait_ms) << doublings
+        return now_ms >= max(delay.since_ms + wait_ms, self.started_ms + term_ms)

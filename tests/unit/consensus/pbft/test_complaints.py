@@ -1,0 +1,174 @@
+"""Tests when validators complain about a leader, and when they leave its view."""
+
+import pytest
+
+from tallystick.consensus.engine_api import PeerDown, PeerUp, TransactionDelayed, UpgradeOverdue
+from tallystick.consensus.pbft.leader_term import DOUBLINGS_MAX, LeaderTerm
+from tallystick.consensus.pbft.messages import Complaint, NewView, Proposal, ViewChange
+from tallystick.consensus.pbft.normal_case import sign_proposal
+from tests.unit.consensus.pbft.cluster import (
+    GENESIS,
+    TIMING,
+    PbftCluster,
+    excluding_nodes,
+    make_block,
+    message_event,
+    only_types,
+)
+
+
+def list_views(cluster, nodes=range(4)):
+    """Return each validator's view, or None during a view change."""
+    statuses = [cluster.engine(node).status() for node in nodes]
+    return [status.view if status.active else None for status in statuses]
+
+
+def make_complain(cluster, *nodes):
+    for node in nodes:
+        cluster.handle_event(node, UpgradeOverdue(cluster.engine(node).status().view))
+
+
+@pytest.mark.parametrize(
+    ("since_ms", "round_trip_ms", "failed_terms", "end_ms"),
+    [
+        (0, 0, 0, 2_000),
+        (5_000, 250, 0, 6_000),
+        (0, 500, 0, 4_000),
+        (5_000, 500, 0, 7_000),
+        (0, 0, 1, 2_000),
+        (0, 0, 2, 4_000),
+        (0, 0, 1_000, 2_000 << DOUBLINGS_MAX),
+    ],
+)
+def test_term_ends_once_payment_and_leader_have_had_their_time(
+    since_ms, round_trip_ms, failed_terms, end_ms
+):
+    term, delay = LeaderTerm(0, 0, 0, failed_terms), TransactionDelayed(since_ms, round_trip_ms)
+    assert not term.is_over(delay, TIMING, 1, end_ms - 1)
+    assert term.is_over(delay, TIMING, 1, end_ms)
+
+
+def test_validator_that_complains_alone_keeps_voting():
+    cluster = PbftCluster()
+    make_complain(cluster, 2)
+    cluster.run(200, excluding_nodes(3))
+    assert list_views(cluster, range(3)) == [0] * 3
+    assert min(cluster.heights()[:3]) >= 2
+
+
+def test_malicious_complaint_does_not_strand_a_validator():
+    cluster = PbftCluster()
+    make_complain(cluster, 2)
+    cluster.handle_event(2, message_event(3, Complaint(0, 0)))
+    cluster.deliver()
+    assert list_views(cluster) == [0] * 4
+
+
+def test_lost_complaints_are_resent_and_repeated_by_all():
+    cluster = PbftCluster()
+    make_complain(cluster, 1, 2)
+    cluster.drop_messages()
+    cluster.run(200)
+    assert list_views(cluster) == [1] * 4
+
+
+def test_malicious_validator_cannot_choose_the_next_leader():
+    cluster = PbftCluster()
+    for node in range(3):
+        cluster.handle_event(node, message_event(3, Complaint(0, 1_002)))
+    make_complain(cluster, 2)
+    cluster.deliver()
+    assert list_views(cluster) == [1] * 4
+
+
+def test_leader_that_stops_proposing_for_complaints_is_replaced_at_once():
+    """Two malicious validators add their complaints to an honest one, at the leader only."""
+    cluster = PbftCluster(7)
+    for sender in (4, 5, 6):
+        cluster.handle_event(0, message_event(sender, Complaint(0, 0)))
+    cluster.announce_work()
+    assert not cluster.queued_messages(Proposal)
+    cluster.deliver(excluding_nodes(5, 6))
+    assert list_views(cluster, range(5)) == [1] * 5
+
+
+def test_late_new_view_message_does_not_extend_the_term():
+    cluster = PbftCluster()
+    make_complain(cluster, 1, 2)
+    cluster.deliver(only_types(Complaint, ViewChange))
+    cluster.now_ms = 1_999
+    cluster.handle_event(2, message_event(1, cluster.engine(1)._state.new_view))
+    cluster.handle_event(2, TransactionDelayed(0, 0))
+    assert not cluster.queued_messages(Complaint)
+    cluster.now_ms = 2_000
+    cluster.handle_event(2, TransactionDelayed(0, 0))
+    assert cluster.queued_messages(Complaint) == [Complaint(0, 1)]
+
+
+def test_leader_that_has_opened_its_view_does_not_time_out_within_its_term():
+    cluster = PbftCluster()
+    make_complain(cluster, 1, 2)
+    cluster.deliver(only_types(Complaint, ViewChange, NewView))
+    cluster.tick(2 * TIMING.view_timeout_ms - 1, 2)
+    assert not cluster.queued_messages(Complaint)
+    cluster.tick(1, 2)
+    assert cluster.queued_messages(Complaint) == [Complaint(0, 1)]
+
+
+def test_complaints_bring_a_starved_validator_up_to_date():
+    cluster = PbftCluster()
+    cluster.run(100, excluding_nodes(1))
+    cluster.drop_messages()
+    make_complain(cluster, 2)
+    cluster.deliver()
+    assert cluster.heights()[1] == cluster.heights()[2] > 0
+
+
+def test_disconnected_validator_is_skipped_without_a_timeout():
+    cluster = PbftCluster()
+    cluster.crash(1)
+    for node in (0, 2, 3):
+        cluster.handle_event(node, PeerDown(1))
+    make_complain(cluster, 2, 3)
+    cluster.deliver()
+    assert list_views(cluster, (0, 2, 3)) == [2] * 3
+
+
+def test_legacy_peers_get_no_complaint_and_count_only_after_enough_others():
+    cluster = PbftCluster()
+    for node in (1, 2):
+        for peer in (0, 3):
+            cluster.handle_event(node, PeerUp(peer, is_legacy=True))
+    cluster.deliver()
+    make_complain(cluster, 1)
+    assert [to for _, to, _ in cluster.wire] == [2]
+    cluster.deliver()
+    assert list_views(cluster) == [0] * 4
+    make_complain(cluster, 2)
+    cluster.deliver(lambda sender, _, message: sender in (1, 2) or type(message) is not Complaint)
+    assert list_views(cluster) == [1] * 4
+
+
+def test_restart_in_a_view_that_one_validator_never_requested_does_not_deadlock():
+    cluster = PbftCluster()
+    make_complain(cluster, 1, 2)
+    cluster.deliver(lambda _, to, message: to != 3 or isinstance(message, NewView))
+    for node in range(4):
+        cluster.crash(node)
+    for node in (0, 2, 3):
+        cluster.restart(node)
+    cluster.run(500)
+    assert list_views(cluster, (0, 2, 3)) == [2] * 3
+
+
+def test_follower_validates_no_more_blocks_than_the_pipeline_holds():
+    cluster, blocks = PbftCluster(pipeline=2), [make_block(1, GENESIS, "first")]
+    for height in range(2, 6):
+        blocks.append(make_block(height, blocks[-1].link, "next"))
+    for block in reversed(blocks):
+        for node in (1, 2, 3):
+            proposal = sign_proposal(cluster.engine(0)._state, block)
+            cluster.handle_event(node, message_event(0, proposal))
+    assert len(cluster.validators[1].judged) == 2
+    cluster.deliver(excluding_nodes(0))
+    assert cluster.heights()[1:] == [5] * 3
