@@ -175,6 +175,8 @@ def _check_original_ids(payment: Element, _: Element) -> Iterator[RuleViolation]
 
 def _check_requested_ids(payment: Element, message: Element) -> Iterator[RuleViolation]:
     """Check a status request, whose instructing agent is the default debtor agent."""
+    if payment.find_text("OrgnlEndToEndId") not in NO_TRANSACTION_IDS:
+        return
     paths = (*ORIGINAL_AGENT_PATHS, "InstgAgt")
     yield from _check_ids(payment, "Orgnl", paths, message.find_in_group_header("InstgAgt"))
 

@@ -173,6 +173,7 @@ def _build_requested_payment(payment: Element, message: Element) -> values.Asked
         find_payment_agent(payment, message, "InstdAgt"),
         payment.find_text("AccptncDtTm"),
         build_agent(payment.find("OrgnlTxRef/CdtrAgt")),
+        has_default_agent=not has_agent,
     )
 
 
@@ -329,10 +330,20 @@ def _build_recall_resolution(message: Element, _: Element) -> values.RecallResol
 
 
 def _build_status_request(message: Element, _: Element) -> values.StatusRequest:
+    payments = _get_child_values(message, "TxInf", values.AskedPayment)
+    names = [group.find_text("OrgnlMsgNmId") or "" for group in message.find_all("OrgnlGrpInf")]
+    # With several groups, any payment that names no message may belong to a recall's group.
+    if name := next((name for name in names if name.startswith("camt")), None):
+        payments = tuple(
+            payment
+            if payment.original.message_name
+            else replace(payment, original=replace(payment.original, message_name=name))
+            for payment in payments
+        )
     return values.StatusRequest(
         require_text(message, "GrpHdr/MsgId"),
         require_text(message, "GrpHdr/CreDtTm"),
-        _get_child_values(message, "TxInf", values.AskedPayment),
+        payments,
     )
 
 

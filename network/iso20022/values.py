@@ -301,6 +301,13 @@ class AskedPayment:
     instructed: Agent | None
     acceptance_time: str | None = None
     creditor_agent: Agent | None = None
+    has_default_agent: bool = False
+    """Whether the instructing agent stands in for a debtor agent that the request omits."""
+
+    @property
+    def is_about_investigation(self) -> bool:
+        """Whether the request concerns a recall or another camt message, and not its payment."""
+        return (self.original.message_name or "").strip().lower().startswith("camt")
 
 
 @dataclass(frozen=True, slots=True)

@@ -50,7 +50,10 @@ from tallystick.services.iso.delivery.received_offers import ReceivedOffers
 from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.identity import open_configured_signer
 from tallystick.services.iso.inquiries.payment_finder import PaymentFinder
+from tallystick.services.iso.inquiries.received_statuses import ReceivedStatuses
+from tallystick.services.iso.inquiries.requested_statuses import RequestedStatuses
 from tallystick.services.iso.inquiries.responder import InquiryHandler
+from tallystick.services.iso.inquiries.shared_reads import SharedReads
 from tallystick.services.iso.inquiries.stored_statuses import StoredStatuses
 from tallystick.services.iso.instance import RunningGateway, bind_store, open_store
 from tallystick.services.iso.intake.file_intake import Intake
@@ -204,12 +207,12 @@ async def _assemble_gateway(
     routing = DirectoryRouter(
         books, vault, bank, unix_ms, writer.agent, config.bank_codes, catch_up
     )
-    inquiries = _build_inquiry_handler(
-        config, wallet, vault, reporter, responses, interbank, screening, routing
+    statuses = OfferStatuses(books, offers, writer)
+    inquiries, processor = _build_inquiry_handler(
+        config, wallet, vault, reporter, responses, interbank, screening, routing, statuses
     )
-    inquiries = replace(inquiries, incoming=(statuses := OfferStatuses(books, offers, writer)))
-    worker = _build_worker(config, database, vault, responses, inquiries)
-    intakes = await _start_intakes(config, inquiries, screening, offers)
+    worker = _build_worker(config, database, vault, responses, inquiries, processor)
+    intakes = await _start_intakes(config, inquiries, processor, screening, offers)
     inbox, instant_inbox = _build_inboxes(config, intakes, responses, worker)
     intake, instant_intake = intakes
     components = bank, database, intake, inbox, responses, worker, metrics, registry, outbox, vault
@@ -279,7 +282,8 @@ def _build_inquiry_handler(
     interbank: InterbankComponents | None,
     screening: MessageScreening,
     routing: DirectoryRouter,
-) -> InquiryHandler:
+    incoming: OfferStatuses,
+) -> tuple[InquiryHandler, PaymentProcessor]:
     """Create the handler of inquiries, together with the payment processor that it uses."""
     books = reporter.books
     bank = reporter.bank
@@ -292,10 +296,28 @@ def _build_inquiry_handler(
     processor = PaymentProcessor(
         ledger, books.database, routing, sender, bank, writer, zone, give_up_ms, screening
     )
-    statuses = StoredStatuses(vault, responses, ledger, processor)
+    statuses = StoredStatuses(vault, responses, ledger, processor, books)
     responses.find_corrections = statuses.find_corrections
-    finder = PaymentFinder(books.database, vault, statuses, ledger.before, processor)
-    return InquiryHandler(vault, finder, reporter, ledger, sender, writer, wallet.account)
+
+    def create_finder() -> PaymentFinder:
+        """Each finder batches its own reads, so that no recall waits for status requests."""
+        reads = SharedReads(books.database, vault, statuses, ledger.before, processor)
+        return PaymentFinder(reads, ledger.transactions.forms)
+
+    received = ReceivedStatuses(vault, bank, writer.agent)
+    requested = RequestedStatuses(books, create_finder(), received, incoming)
+    handler = InquiryHandler(
+        vault,
+        create_finder(),
+        reporter,
+        ledger,
+        sender,
+        writer,
+        wallet.account,
+        requested,
+        incoming.offers,
+    )
+    return handler, processor
 
 
 def _build_worker(
@@ -304,14 +326,15 @@ def _build_worker(
     vault: Vault,
     responses: GatewayResponses,
     inquiries: InquiryHandler,
+    processor: PaymentProcessor,
 ) -> GatewayWorker:
-    ledger, paying = inquiries.ledger, inquiries.finder.processor
+    ledger = inquiries.ledger
     attempts = PaymentAttempts(
-        ledger.before, ledger.refusals, database, vault, paying.statuses, ledger.transactions
+        ledger.before, ledger.refusals, database, vault, processor.statuses, ledger.transactions
     )
     shared_account = ledger.wallet.account if _is_shared(database) else None
     parts = WorkerDependencies(
-        database, vault, paying, attempts, responses, inquiries, unix_ms, shared_account
+        database, vault, processor, attempts, responses, inquiries, unix_ms, shared_account
     )
     parts = replace(parts, has_urgent_lane=config.instant)
     return GatewayWorker(parts, config.open_after_s * 1_000)
@@ -320,13 +343,14 @@ def _build_worker(
 async def _start_intakes(
     config: IsoConfig,
     inquiries: InquiryHandler,
+    processor: PaymentProcessor,
     screening: MessageScreening,
     offers: ReceivedOffers,
 ) -> tuple[Intake, Intake | None]:
     """Return the ordinary intake, and that for instant payments if they are enabled."""
     ledger, database = inquiries.ledger, offers.database
     account = ledger.wallet.account if _is_shared(database) else None
-    checks = ledger.claims.find_reused_msg_id, inquiries.finder.processor.should_accept_early
+    checks = ledger.claims.find_reused_msg_id, processor.should_accept_early
     reserve_ms = CLAIM_MS if account else 0
     parts = database, offers.vault, unix_ms, inquiries.reporter.zone, *checks, reserve_ms, account
     ordinary, instant = Intake(*parts), InstantIntake(*parts)

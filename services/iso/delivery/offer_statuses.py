@@ -158,7 +158,11 @@ class OfferStatuses:
     def find_status(self, snapshot: ReadSnapshot, asked: AskedPayment) -> Verdict | None:
         """Answer a status request for an incoming instant payment. Return None for any other."""
         original, name = asked.original, asked.original.message_name or "pacs.008"
-        if asked.acceptance_time is None or not name.startswith("pacs.008"):
+        if (
+            asked.acceptance_time is None
+            or not name.startswith("pacs.008")
+            or not list_uetrs(original)
+        ):
             return None
         deadline_ms = instant_terms.compute_deadline_ms(asked.acceptance_time)
         first_ids = [derive_payment_id("pacs.008", uetr) for uetr in list_uetrs(original)]

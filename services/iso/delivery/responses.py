@@ -15,6 +15,7 @@ from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.iso20022 import status_writer
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.values import Return
 from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.services.database.tables.gateway import State
@@ -27,10 +28,11 @@ from tallystick.services.iso.messages.file_rejection import (
 )
 from tallystick.services.iso.messages.message_ids import get_uetr, response_message_id
 from tallystick.services.iso.messages.payment_log import log_file_rejection, log_status
-from tallystick.services.iso.messages.payment_status import PENDING, Verdict
+from tallystick.services.iso.messages.payment_status import DUPLICATE_UETR, PENDING, Verdict
 from tallystick.services.iso.metrics import GatewayMetrics
+from tallystick.services.iso.status.comparison import DATE_NOT_LATER
 from tallystick.services.iso.store import message_store
-from tallystick.services.iso.store.call_batcher import make_batched_lookup
+from tallystick.services.iso.store.call_batcher import SharedLookup
 from tallystick.services.iso.store.message_numbers import get_row_number
 from tallystick.services.iso.store.outbox_store import OutboxEntry, add_entries
 from tallystick.services.iso.store.stored_messages import (
@@ -47,6 +49,10 @@ StatusCheck = Callable[[Sequence[message_store.MessageRow]], Awaitable[Sequence[
 
 CONFIRMED_MAX: Final = 10_000
 """Number of its own latest statuses that a process repeats without asking the ledger again."""
+SECOND_RETURN_TEXT: Final = (
+    "This payment has another return, and only one can settle. Request its status with a pacs.028. "
+    "Send any rest as a pacs.009 with a new UETR, and then close a recall with a camt.029 (ARDT)."
+)
 
 log = structlog.get_logger("iso")
 
@@ -96,11 +102,9 @@ class GatewayResponses:
         """See `StoredStatuses.find_corrections`."""
         self._confirmed = BoundedCache[int, None](limit=CONFIRMED_MAX)
         # Under overload, hundreds of requests stop waiting and read the store together.
-        self._look_up_open = make_batched_lookup(
-            self._read_open_rows, message_store.KEYS_PER_QUERY_MAX
-        )
-        self._look_up_rows = make_batched_lookup(self._read_rows, message_store.KEYS_PER_QUERY_MAX)
-        self._look_up_responses = make_batched_lookup(
+        self._open_rows = SharedLookup(self._read_open_rows, message_store.KEYS_PER_QUERY_MAX)
+        self._rows = SharedLookup(self._read_rows, message_store.KEYS_PER_QUERY_MAX)
+        self._responses = SharedLookup(
             self._load_numbered_responses, message_store.KEYS_PER_QUERY_MAX
         )
 
@@ -189,7 +193,7 @@ class GatewayResponses:
         """Add the responses to these messages to the outbox again, or their corrections."""
         for start in range(0, len(numbers), message_store.KEYS_PER_QUERY_MAX):
             chunk = numbers[start : start + message_store.KEYS_PER_QUERY_MAX]
-            rows = await self._look_up_rows(chunk)
+            rows = await self._rows.list_values(chunk)
             corrections = await self._build_corrections(rows)
             confirmed = [number for number in chunk if number not in corrections]
             await self._outbox.add("out", partial(_list_entries, numbers=confirmed))
@@ -295,8 +299,8 @@ class GatewayResponses:
         Raises:
             MessageLost: One of the messages is no longer stored.
         """
-        contents = dict(await self._look_up_responses(numbers))
-        rows = await self._look_up_rows(numbers)
+        contents = dict(await self._responses.list_values(numbers))
+        rows = await self._rows.list_values(numbers)
         if len(rows) < len(numbers):
             raise message_store.MessageLost("a message is no longer in the database; resend it")
         for number, reply in (await self._build_corrections(rows)).items():
@@ -309,7 +313,7 @@ class GatewayResponses:
 
     async def list_open_messages(self, numbers: Sequence[int]) -> list[message_store.MessageRow]:
         """Return those of these messages that have no final response yet."""
-        return await self._look_up_open(numbers)
+        return await self._open_rows.list_values(numbers)
 
     async def _read_open_rows(self, numbers: Sequence[int]) -> dict[int, message_store.MessageRow]:
         rows = await self._database.read(message_store.read_open_messages, numbers)
@@ -427,6 +431,9 @@ class GatewayResponses:
         uetr = parsed.uetr if message.order and (parsed := parse_uetr_id(key)) else None
         settled_at = verdict.settlement_time
         status = status_writer.Status(verdict.status, verdict.reason, verdict.text)
+        is_conflict = verdict.reason == DUPLICATE_UETR and verdict is not DATE_NOT_LATER
+        if is_conflict and isinstance(message.content, Return):
+            status = status._replace(text=SECOND_RETURN_TEXT)
         if self._should_use_pain_002(message):
             return status_writer.build_order_status_report(
                 writer, message, message.order, status, now, message_id, entry, uetr

@@ -3,13 +3,9 @@
 A payment's status is that of its latest attempt (`payment_attempts`). It is read from the ledger.
 """
 
-import asyncio
-from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import date
 from typing import Final, NamedTuple
-
-from sqlalchemy import Connection
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Original
@@ -19,25 +15,15 @@ from tallystick.network.proofs.uetr_ids import (
     derive_payment_id,
     ids_for_uetr,
     next_attempt_id,
-    parse_uetr_id,
 )
-from tallystick.services.compliance.restores.reopening import read_restored_ms
-from tallystick.services.compliance.screening.hits import holds_back_hits
 from tallystick.services.database.tables.gateway import State
-from tallystick.services.iso.inquiries.stored_statuses import StoredStatuses
-from tallystick.services.iso.messages.message_ids import (
-    PAYMENT_CONTENT_TYPES,
-    derive_message_key,
-    is_payment_message,
-)
+from tallystick.services.iso.inquiries.shared_reads import SharedReads
 from tallystick.services.iso.messages.payment_status import PENDING, RECALLED, REJECTED, Verdict
 from tallystick.services.iso.messages.transaction_ids import (
     derive_transaction_uetr,
     get_ledger_uetr,
 )
-from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
-from tallystick.services.iso.payment.payment_attempts import needs_attempt_assignment
-from tallystick.services.iso.payment.payment_processor import PaymentProcessor
+from tallystick.services.iso.payment.declared_forms import DeclaredForms
 from tallystick.services.iso.status.claims import Standing, classify_claim
 from tallystick.services.iso.status.comparison import (
     REUSED_TRANSACTION_ID,
@@ -49,9 +35,6 @@ from tallystick.services.iso.status.lookups import Unused
 from tallystick.services.iso.status.markers import Claim
 from tallystick.services.iso.status.next_step import ORIGINAL_LOST
 from tallystick.services.iso.store import message_store
-from tallystick.services.iso.store.store_ownership import owner
-from tallystick.services.personal_data.vault import Vault
-from tallystick.services.sql.connections import Database
 
 COVERED: Final = "AG03"
 """The reason for rejecting a pacs.008 that a pacs.009 with the same UETR settles."""
@@ -87,11 +70,8 @@ class FoundPayment(NamedTuple):
 class PaymentFinder:
     """Looks up payments by UETR or `TxId`, in the gateway's database and on the ledger."""
 
-    database: Database
-    vault: Vault
-    stored_statuses: StoredStatuses
-    duplicate_check: DuplicateCheck
-    processor: PaymentProcessor
+    reads: SharedReads
+    forms: DeclaredForms
 
     async def find(self, original: Original) -> FoundPayment | None:
         """Return the latest attempt of the payment that a message refers to.
@@ -101,7 +81,7 @@ class PaymentFinder:
         payment = await self._find_claimed(original)
         if payment and payment.key and payment.row is None and payment.verdict.status == REJECTED:
             is_recalled = payment.verdict.reason == RECALLED.reason
-            if not is_recalled and await self.database.read(_may_have_lost_hits):
+            if not is_recalled and await self.reads.may_have_lost_hits():
                 return payment._replace(verdict=_MESSAGE_LOST, recall_status="PDCR")
         return payment
 
@@ -111,21 +91,20 @@ class PaymentFinder:
         """
         uetr, derived_uetr = get_ledger_uetr(original), derive_transaction_uetr(original)
         payment = await self._find_by_uetr(original, uetr)
-        claims = self.processor.transaction_claims
         message: Message | None = None
         claim: Claim | Verdict | None = None
         if payment and payment.row:
-            (message,) = await self.decrypt_messages([payment.row])
-            if message is None or payment.row.signed:
+            message = None if payment.row.signed else await self.reads.messages.get(payment.row)
+            if message is None:
                 return payment
             derived_uetr = derive_transaction_uetr(message.content)
-            claim = (await claims.claim([(payment.row, message)])).get(payment.row.number)
+            claim = await self.reads.own_claims.get(payment.row)
         elif derived_uetr and not (payment and payment.verdict.is_final):
-            claim = (await claims.find_claims([derived_uetr]))[derived_uetr]
+            claim = await self.reads.claims.get(derived_uetr)
             if claim is None and payment is None:  # a payment in a declared form has no claim
-                if uetr != derived_uetr and {"txid", ""}.intersection(claims.forms.history):
+                if uetr != derived_uetr and {"txid", ""}.intersection(self.forms.history):
                     return await self._find_by_uetr(original, derived_uetr)
-                if uetr == derived_uetr and {"uetr", ""}.intersection(claims.forms.history):
+                if uetr == derived_uetr and {"uetr", ""}.intersection(self.forms.history):
                     return FoundPayment(b"", _UETR_NEEDED, None, "RJCR")
         if isinstance(claim, Verdict):
             return FoundPayment(b"", _OUTCOME_UNKNOWN, None, "PDCR")
@@ -141,7 +120,7 @@ class PaymentFinder:
                 return FoundPayment(b"", verdict, None, "RJCR")
             return await self._find_by_uetr(original, claim.uetr)
         if payment and message:  # after a restore, a different message may have the payment's key
-            lookup = (await self.duplicate_check.look_up([payment.key]))[payment.key]
+            lookup = (await self.reads.ledger_ids.get_many([payment.key]))[payment.key]
             if not isinstance(lookup, Unused):
                 return FoundPayment(payment.key, get_id_status(lookup), None)
         return payment
@@ -155,10 +134,10 @@ class PaymentFinder:
         payment = await self._select_payment(original, uetr)
         if payment is None or not payment.verdict.has_missed_date:
             return payment
-        if await self._has_unassigned_message(derive_attempt_id(payment.key, 1)):
+        if await self.reads.unassigned.get(derive_attempt_id(payment.key, 1)):
             return payment._replace(verdict=_NOT_ON_LEDGER)
         if original.settlement_date is not None:
-            dates = await self.duplicate_check.fetch_missed_value_dates([payment.key])
+            dates = await self.reads.missed_dates.get_many([payment.key])
             missed_date = dates.get(payment.key, date.max)
             if missed_date is None:
                 payment = payment._replace(verdict=_OUTCOME_UNKNOWN)
@@ -170,24 +149,7 @@ class PaymentFinder:
 
     async def current_status(self, row: message_store.MessageRow) -> Verdict:
         """Return the ledger's status of a stored payment."""
-        (message,) = await self.decrypt_messages([row])
-        if message is None:
-            return await self.processor.fetch_status_by_id(row) or _NOT_ON_LEDGER
-        verdict = await self.processor.status((row, message))
-        return (
-            _NOT_ON_LEDGER
-            if verdict is None or needs_attempt_assignment(message, verdict)
-            else verdict
-        )
-
-    async def decrypt_messages(
-        self, rows: Sequence[message_store.MessageRow]
-    ) -> list[Message | None]:
-        """Return the messages of these rows, with None for an erased or corrupt one."""
-        messages = dict(
-            await asyncio.to_thread(message_store.decrypt_intact_rows, self.vault, rows)
-        )
-        return [messages.get(row) for row in rows]
+        return await self.reads.current_statuses.get(row) or _NOT_ON_LEDGER
 
     async def _select_payment(self, original: Original, uetr: str) -> FoundPayment | None:
         """Select one of the payments with a UETR.
@@ -211,12 +173,12 @@ class PaymentFinder:
 
     async def _find_latest_attempts(self, uetr: str) -> dict[bytes, FoundPayment]:
         """Return the latest attempt of each payment with a UETR, by its first attempt's id."""
-        rows = await self.database.read(message_store.find_messages, ids_for_uetr(uetr))
+        rows = await self.reads.rows.get_many(ids_for_uetr(uetr))
         rows = {key: row for key, row in rows.items() if row.state is not State.CHECKED}
         latest: dict[bytes, FoundPayment] = {}
         ids = [derive_payment_id(name, uetr) for name in MESSAGE_TYPES]
         while ids:
-            lookups = await self.duplicate_check.look_up([id_ for id_ in ids if id_ not in rows])
+            lookups = await self.reads.ledger_ids.get_many([id_ for id_ in ids if id_ not in rows])
             next_ids = []
             for id_ in ids:
                 payment = None
@@ -236,31 +198,10 @@ class PaymentFinder:
 
     async def _load_stored_payment(self, row: message_store.MessageRow) -> FoundPayment:
         """Return a stored payment with the ledger's status and its original explanation."""
-        if row.state is State.ENDED and (statuses := await self.stored_statuses.check([row])):
-            verdict = statuses[0].verdict
-        else:
-            verdict = await self.current_status(row)
+        verdict = await self.reads.final_statuses.get(row) if row.state is State.ENDED else None
+        verdict = verdict or await self.current_status(row)
         if defers_to_id(verdict):  # it may have taken the key of a lost message
-            lookup = (await self.duplicate_check.look_up([row.key]))[row.key]
+            lookup = (await self.reads.ledger_ids.get_many([row.key]))[row.key]
             if status := find_inquiry_status(verdict, lookup):
                 return FoundPayment(row.key, status, None)
         return FoundPayment(row.key, verdict, row)
-
-    async def _has_unassigned_message(self, first_id: bytes) -> bool:
-        """Return whether an unanswered message may become another attempt of this payment."""
-        keys = await self.database.read(message_store.open_keys, PAYMENT_CONTENT_TYPES)
-        keys = [key for key in keys if key == first_id or parse_uetr_id(key) is None]
-        rows = await self.database.read(message_store.find_messages, keys)
-        return any(
-            message is not None
-            and is_payment_message(message)
-            and derive_message_key(message) == first_id
-            for message in await self.decrypt_messages(list(rows.values()))
-        )
-
-
-def _may_have_lost_hits(connection: Connection) -> bool:
-    gateway = owner(connection)
-    return bool(
-        gateway and holds_back_hits(connection, gateway.bank) and read_restored_ms(connection)
-    )

@@ -3,7 +3,7 @@
 Every payment is looked up on the ledger, whatever the store says about it. A recalled payment
 that is held, queued, awaiting approval or otherwise not on the ledger is cancelled there
 (`refusal_markers`). If it has settled, the recall is forwarded to the payee's bank, and is answered
-finally when the funds are returned or that bank declines (`recall_responses`). Otherwise it waits
+finally when all funds are back or that bank declines (`recall_responses`). Otherwise it waits
 for the payment's outcome.
 """
 
@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from functools import partial
 from hashlib import sha256
 from typing import Final, NamedTuple, Protocol
 
@@ -26,7 +27,6 @@ from tallystick.network.iso20022.status_writer import (
     build_rejection_file,
 )
 from tallystick.network.iso20022.values import (
-    AskedPayment,
     BusinessDayRequest,
     CustomerTransfer,
     Original,
@@ -40,7 +40,7 @@ from tallystick.network.iso20022.values import (
 from tallystick.network.proofs.uetr_ids import derive_payment_id, next_attempt_id, parse_uetr_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import format_amount
-from tallystick.services.iso.delivery.offer_statuses import OfferStatuses
+from tallystick.services.iso.delivery.received_offers import ReceivedOffers
 from tallystick.services.iso.delivery.responses import Reply
 from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundNotice
 from tallystick.services.iso.inquiries.business_days import business_days
@@ -51,26 +51,19 @@ from tallystick.services.iso.inquiries.recall_responses import (
     find_recall_refusal,
     format_refusal_text,
 )
+from tallystick.services.iso.inquiries.requested_statuses import RequestedStatuses
+from tallystick.services.iso.inquiries.returned_amounts import find_returned_amount
 from tallystick.services.iso.inquiries.stored_statuses import LEDGER_UNAVAILABLE, NOT_CONFIRMED
-from tallystick.services.iso.messages.message_ids import (
-    PAYMENT_CONTENT_TYPES,
-    is_return_id,
-    response_message_id,
-)
+from tallystick.services.iso.messages.message_ids import PAYMENT_CONTENT_TYPES, response_message_id
 from tallystick.services.iso.messages.payment_status import (
     DUPLICATE_UETR,
-    PENDING,
     REJECTED,
     SETTLED,
     Verdict,
 )
 from tallystick.services.iso.messages.recall_parts import split_recall
 from tallystick.services.iso.messages.status_requests import build_status_request
-from tallystick.services.iso.payment.payment_lookup import (
-    describe_gap,
-    find_settled_by_uetr,
-    find_settled_payments,
-)
+from tallystick.services.iso.payment.payment_lookup import describe_gap, find_settled_payments
 from tallystick.services.iso.payment.payment_processor import Ledger
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.report_requests import generate_requested_reports
@@ -80,9 +73,6 @@ from tallystick.services.iso.store.interbank_store import Key, Side, existing_ke
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.session_monitor import is_earlier_release_connected
 
-UNKNOWN_UETR_TEXT: Final = (
-    "No payment with this id has been received. It is safe to resend it: it is paid at most once."
-)
 RECOVERY_MS: Final = 3_600_000
 """How long a recall waits for the payee's bank to recover the message of its payment."""
 FINAL_RECALL_STATUSES: Final = ("CNCL", "RJCR")
@@ -131,7 +121,8 @@ class InquiryHandler:
     responder: RespondingBank
     account: bytes
     """The ledger account that the gateway pays from."""
-    incoming: OfferStatuses | None = None
+    statuses: RequestedStatuses
+    offers: ReceivedOffers
 
     async def answer(
         self, inquiries: Sequence[tuple[message_store.MessageRow, Message]]
@@ -139,8 +130,10 @@ class InquiryHandler:
         """Process a batch of non-payment messages and return the responses that are available
         now.
         """
-        results = InquiryResults()
+        results = InquiryResults(final=await self._build_status_replies(inquiries))
         for row, message in inquiries:
+            if isinstance(message.content, StatusRequest):
+                continue
             try:
                 await self._handle_inquiry(row, message, results)
             except Refused as error:
@@ -152,8 +145,6 @@ class InquiryHandler:
         self, row: message_store.MessageRow, message: Message, results: InquiryResults
     ) -> None:
         match message.content:
-            case StatusRequest() as request:
-                results.final += await self._build_status_replies(row, message, request)
             case Recall() as recall:
                 replies = await self._build_recall_replies(row, message, recall)
                 if replies[0].status in FINAL_RECALL_STATUSES:
@@ -166,8 +157,8 @@ class InquiryHandler:
                 results.final += await self._build_report_replies(row, message)
             case BusinessDayRequest() as query:
                 await self._handle_business_day_request(row, message, query, results)
-            case StatusReport() as report if self.incoming and self.incoming.offers.is_enabled:
-                await self.incoming.offers.record_answers([report])  # from a large or mixed file
+            case StatusReport() as report if self.offers.is_enabled:
+                await self.offers.record_answers([report])  # from a large or mixed file
                 results.silent.append(row.number)
             case _:  # a status report needs no response
                 results.silent.append(row.number)
@@ -260,31 +251,31 @@ class InquiryHandler:
         return Reply(row, status, message_id, content)
 
     async def _build_status_replies(
-        self, row: message_store.MessageRow, message: Message, request: StatusRequest
+        self, inquiries: Sequence[tuple[message_store.MessageRow, Message]]
     ) -> list[Reply]:
-        """Return a pacs.002 with the current status of each payment in the request."""
-        replies = []
-        for index, requested in enumerate(request.payments, 1):
-            try:
-                verdict = await self._find_status(requested)
-            except Refused as error:  # the books are not ready
-                verdict = Verdict(PENDING, None, error.detail)
-            message_id = response_message_id(row.key, str(index))
-            content = self._build_status_report(
-                message, index, verdict, _received_at(row), message_id
-            )
-            replies.append(Reply(row, "STAT", message_id, content))
-        return replies
+        """Return a pacs.002 for each payment in the status requests among these messages."""
+        requests = [
+            (row, message, position, asked)
+            for row, message in inquiries
+            if isinstance(message.content, StatusRequest)
+            for position, asked in enumerate(message.content.payments, 1)
+        ]
+        if not requests:
+            return []
+        statuses = await self.statuses.find([asked for *_, asked in requests])
 
-    async def _find_status(self, requested: AskedPayment) -> Verdict:
-        """Return the status of an outgoing payment, or else of an incoming instant payment."""
-        payment, verdict = await self.finder.find(requested.original), None
-        is_outgoing = payment and payment.key and not is_return_id(payment.key)
-        if self.incoming and requested.acceptance_time and not is_outgoing:
-            verdict = await self.reporter.books.run_query(self.incoming.find_status, requested)
-        return verdict or (
-            payment.verdict if payment else Verdict(PENDING, None, UNKNOWN_UETR_TEXT)
-        )
+        def build_replies() -> list[Reply]:
+            replies = []
+            for row, message, position, asked in requests:
+                message_id = response_message_id(row.key, str(position))
+                verdict, uetr = statuses[asked]
+                content = self._build_status_report(
+                    message, position, verdict, _received_at(row), message_id, uetr
+                )
+                replies.append(Reply(row, "STAT", message_id, content))
+            return replies
+
+        return await asyncio.to_thread(build_replies)
 
     async def _build_recall_replies(
         self, row: message_store.MessageRow, message: Message, recall: Recall
@@ -396,7 +387,7 @@ class InquiryHandler:
         """Return whether a stored payment is a pacs.008 that a covering pacs.009 settles."""
         if row is None:
             return False
-        (message,) = await self.finder.decrypt_messages([row])
+        message = await self.finder.reads.messages.get(row)
         content = None if message is None else message.content
         return isinstance(content, CustomerTransfer) and content.settlement_method == "COVE"
 
@@ -408,27 +399,42 @@ class InquiryHandler:
         key: bytes,
         recalled: RecalledPayment,
     ) -> Resolution:
-        """Ask the payee's bank to return a settled payment, unless it has already returned or
-        declined.
-        """
+        """Resolve the recall of a settled payment. It is CNCL only if all the money is back."""
         books = self.reporter.books
-        uetr = _extract_uetr(key)
         payments = []
         for account in self.account, *self.ledger.before.former_accounts:
             payments += await books.run_query(find_settled_payments, [key], account)
-        bank = payments[0].payee_bank if payments else None
-        returns = await books.run_query(find_settled_by_uetr, uetr, "pacs.004") if payments else []
-        for returned in returns:
-            is_from_payee = returned.payer_bank == bank and returned.payee == payments[0].payer
-            if is_from_payee and returned.asset == payments[0].asset:
-                exponent = self.ledger.wallet.terms.decimals(returned.asset)
-                returned_amount = format_amount(returned.amount_minor, exponent)
-                original_amount = format_amount(payments[0].amount_minor, exponent)
-                return Resolution(
-                    "CNCL",
-                    None,
-                    f"{returned_amount} of {original_amount} {returned.asset} was returned.",
-                )
+        forward = partial(self._forward_recall, row, message, part, key, recalled)
+        if not payments:
+            return await forward(None)
+        payment = payments[0]
+        returned = await books.run_query(find_returned_amount, self.vault, payment, row.came_ms)
+        if not returned:
+            return await forward(payment.payee_bank)
+        exponent = self.ledger.wallet.terms.decimals(payment.asset)
+        returned_amount = format_amount(returned.total_minor, exponent)
+        original_amount = format_amount(payment.amount_minor, exponent)
+        text = f"{returned_amount} of {original_amount} {payment.asset} was returned."
+        if returned.total_minor >= payment.amount_minor:
+            return Resolution("CNCL", None, text)
+        if returned.answers_recall:
+            return Resolution(DECLINED, "NARR", f"{text} The payee's bank has kept the rest.")
+        resolution = await forward(payment.payee_bank)
+        return resolution._replace(text=f"{text} {resolution.text}")
+
+    async def _forward_recall(
+        self,
+        row: message_store.MessageRow,
+        message: Message,
+        part: Message,
+        key: bytes,
+        recalled: RecalledPayment,
+        bank: int | None,
+    ) -> Resolution:
+        """Ask the payee's bank for the money, unless it has declined. `bank` is None until the
+        books have the payment.
+        """
+        books = self.reporter.books
         if bank == self.reporter.bank:
             return Resolution(
                 "RJCR", "NARR", "The payee's account is at this bank. Contact the payee directly."
@@ -505,7 +511,13 @@ class InquiryHandler:
         return self._build_status_report(message, 1, verdict, now, message_id)
 
     def _build_status_report(
-        self, request: Message, position: int, verdict: Verdict, now: datetime, message_id: str
+        self,
+        request: Message,
+        position: int,
+        verdict: Verdict,
+        now: datetime,
+        message_id: str,
+        uetr: str | None = None,
     ) -> bytes:
         """Return the pacs.002 for the payment at this position in a status request."""
         status = verdict.status, verdict.reason, verdict.text
@@ -519,6 +531,7 @@ class InquiryHandler:
             message_id,
             settled=settled,
             entry=entry,
+            derived_uetr=uetr,
         )
 
 

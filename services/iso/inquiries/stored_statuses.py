@@ -17,7 +17,9 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.status_writer import parse_status
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.database.read_snapshot import Books
 from tallystick.services.iso.delivery.responses import GatewayResponses, StatusUpdate
+from tallystick.services.iso.inquiries.indexed_settlements import confirm_settlements
 from tallystick.services.iso.messages.message_ids import (
     PAYMENT_CONTENT_TYPES,
     get_uetr,
@@ -28,6 +30,7 @@ from tallystick.services.iso.messages.payment_status import (
     DUPLICATE_UETR,
     PENDING,
     REJECTED,
+    SETTLED,
     Verdict,
 )
 from tallystick.services.iso.payment.ledger_status import Candidate
@@ -78,6 +81,7 @@ class StoredStatuses:
     answers: GatewayResponses
     ledger: Ledger
     processor: PaymentProcessor
+    books: Books
 
     async def find_corrections(self, rows: Sequence[MessageRow]) -> list[StatusUpdate]:
         """Return the status to report for each payment whose final response is not confirmed."""
@@ -174,7 +178,11 @@ class StoredStatuses:
         self, payments: Sequence[PaymentWithRow], stored: StatusesByMessage
     ) -> dict[bytes, Lookup]:
         """Look payments up by key. A stored rejection that the ledger lacks is recorded there."""
-        lookups = await self.processor.statuses.look_up(payments)
+        paid = {number for number, verdict in stored.items() if verdict.status == SETTLED}
+        paid_ids = [row.key for row, _ in payments if row.number in paid]
+        confirmed = await confirm_settlements(self.books, self.ledger.wallet, paid_ids)
+        payments = [payment for payment in payments if payment[0].key not in confirmed]
+        lookups = {**confirmed, **await self.processor.statuses.look_up(payments)}
         keys_by_payer = defaultdict[AccountId, list[bytes]](list)
         for row, _ in payments:  # earlier releases did not record a change of account
             if row.signed and isinstance(lookups[row.key], Unused):

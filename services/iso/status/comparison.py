@@ -108,7 +108,7 @@ REUSED_TRANSACTION_ID: Final = _build_duplicate_status(
     "An earlier message with this TxId had different content, or added or lacked the UETR. It may "
     "have settled. Do not pay again. Request its status with a pacs.028."
 )
-_DATE_NOT_LATER: Final = _build_duplicate_status(
+DATE_NOT_LATER: Final = _build_duplicate_status(
     "An earlier message with this UETR missed its value date. A new attempt needs a later value "
     f"date, and a UETR has at most {ATTEMPTS_MAX} attempts."
 )
@@ -237,7 +237,7 @@ def _compare_with_rejection(
     A copy gets AM05, because its original may have been paid again with a new UETR.
     """
     if evidence.rival is Rival.STORED and rejection.has_missed_date:
-        return Comparison(Match.DIFFERENT, _DATE_NOT_LATER)
+        return Comparison(Match.DIFFERENT, DATE_NOT_LATER)
     if evidence.rival or evidence.is_copy or not has_same_amount:
         return _conclude_different(evidence)
     return Comparison(Match.SAME, rejection)

@@ -63,22 +63,34 @@ class CallBatcher(Generic[Item, Result]):
             self._due_s = now_s + min(self._pause_s_max, 2 * (now_s - started_s))
 
 
-def make_batched_lookup(
-    look_up: Callable[[Sequence[Item]], Awaitable[Mapping[Item, Result]]], size_max: int
-) -> Callable[[Sequence[Item]], Awaitable[list[Result]]]:
-    """Return a function whose concurrent calls share one call of `look_up`.
+class SharedLookup(Generic[Item, Result]):
+    """A lookup by keys whose concurrent calls share one call of `look_up`."""
 
-    Each caller gets the values of its own keys, in order. Keys without a value are skipped.
-    """
+    def __init__(
+        self, look_up: Callable[[Sequence[Item]], Awaitable[Mapping[Item, Result]]], size_max: int
+    ) -> None:
+        self._look_up = look_up
+        self._batcher = CallBatcher(self._look_up_together, size_max)
 
-    async def look_up_together(
-        calls: Sequence[Sequence[Item]],
-    ) -> AsyncGenerator[list[Result], None]:
-        values = await look_up(list({key for keys in calls for key in keys}))
+    async def get(self, key: Item) -> Result | None:
+        """Return the value of a key, or None if it has none."""
+        return (await self.get_many([key])).get(key)
+
+    async def get_many(self, keys: Sequence[Item]) -> dict[Item, Result]:
+        """Return the values of those of these keys that have one."""
+        return await self._batcher.submit(keys)
+
+    async def list_values(self, keys: Sequence[Item]) -> list[Result]:
+        """Return the values of these keys in order, skipping the keys without one."""
+        values = await self.get_many(keys)
+        return [values[key] for key in keys if key in values]
+
+    async def _look_up_together(
+        self, calls: Sequence[Sequence[Item]]
+    ) -> AsyncGenerator[dict[Item, Result], None]:
+        values = await self._look_up(list({key for keys in calls for key in keys}))
         for keys in calls:
-            yield [values[key] for key in keys if key in values]
-
-    return CallBatcher(look_up_together, size_max).submit
+            yield {key: values[key] for key in keys if key in values}
 
 
 def _resolve_future(future: asyncio.Future[Result], result: Result | Exception) -> None:

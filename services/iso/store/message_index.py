@@ -90,7 +90,7 @@ def find_payments_with_uetr(
     payments = [message for message in messages if lacks_uetr(message)]
     if not payments:
         return {}
-    if _has_rows(connection, table, table.c.transaction_token.is_(None)):
+    if not is_index_complete(connection, table):
         return None
     texts = {extract_details(payment).ids.transaction or "" for payment in payments}
     tokens = [token for text in texts for token in compute_text_tokens(vault, text)]
@@ -103,6 +103,11 @@ def find_payments_with_uetr(
         for key, message in _read_messages(connection, vault, table, condition).items()
         if message and not lacks_uetr(message) and derive_transaction_uetr(message.content) in uetrs
     }
+
+
+def is_index_complete(connection: Connection, table: Table) -> bool:
+    """Return whether every message of a table has its search tokens."""
+    return not _has_rows(connection, table, table.c.transaction_token.is_(None))
 
 
 def _has_rows(connection: Connection, table: Table, condition: ColumnElement[bool]) -> bool:

@@ -4,6 +4,7 @@ import asyncio
 import re
 import uuid
 from datetime import UTC, datetime, timedelta
+from unittest.mock import Mock
 
 import aiohttp
 import pytest
@@ -262,6 +263,70 @@ async def test_retried_return_reduces_refundable_amount(net, new_gateway_dir, ue
         )
 
 
+async def test_second_return_is_never_paid_and_explains_how_to_send_the_rest(
+    net, new_gateway_dir, uetr
+):
+    paid_id, books = derive_payment_id(CUSTOMER, uetr), net.folder / "books" / "books.toml"
+    async with net.wallet("bank-b") as payer:
+        assert await payer.pay(net.account("bank-a"), "3.00", "EUR", id=paid_id)
+    before, first = await fetch_payee_balance(net), payment_on(uetr, 0, RETURN)
+    async with run_gateway(new_gateway_dir(), books=books) as hub:
+        assert await hub.answers(first) == ["ACSC"]
+        for amount in "2.00", "3.00":  # the second after the loss of the first return's message
+            statuses = await hub.answers(first.replace(">1.00<", f">{amount}<"))
+            assert "RJCT AM05" in statuses
+            assert "pacs.009" in hub.responses[0]
+            await hub.database.write(
+                message_store.delete_messages, [derive_payment_id(RETURN, uetr)]
+            )
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_status_request_finds_a_payment_by_each_id_and_never_for_a_recall(
+    new_gateway_dir, txid, uetr
+):
+    by_end_to_end_id = re.sub("<Orgnl(UETR|GrpInf)>.*?</Orgnl\\1>", "", about(uetr, STATUS))
+    group = re.search("<OrgnlGrpInf>.*</OrgnlGrpInf>", about(uetr, STATUS, RECALL))[0]
+    about_recall = [about(uetr, STATUS, RECALL)]
+    for count in 1, 2:
+        text = about(uetr, STATUS, RECALL)
+        about_recall.append(text.replace(f"<TxInf>{group}", f"{group * count}<TxInf>"))
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(sepa_payment(txid, uetr)) == ["ACSC"]
+        assert await hub.answers(sepa_about(STATUS, txid), by_end_to_end_id) == ["ACSC"] * 2
+        assert all(f"<OrgnlUETR>{uetr}<" in response for response in hub.responses)
+        incoming = about(uetr, STATUS).replace("UETR>", "TxId>").replace(uetr, txid)
+        assert await hub.answers(incoming.replace("BANKDEFF", "BANKITMM")) == ["PDNG"]
+        assert await hub.answers(*about_recall) == ["PDNG"] * 3
+        assert await hub.answers(by_end_to_end_id.replace("E-1", "E-2")) == ["PDNG"]
+        assert "safe to resend" not in hub.responses[0]
+        assert await hub.answers(sepa_payment(txid, str(uuid.uuid4()))) == ["ACSC"]
+        assert await hub.answers(sepa_about(STATUS, txid)) == ["PDNG"]
+
+
+async def test_work_for_status_requests_does_not_grow_with_their_number(
+    net, new_gateway_dir, monkeypatch
+):
+    uetrs, counts = [str(uuid.uuid4()) for _ in range(5)], []
+    async with net.wallet("bank-a") as bank:
+        payee = {"name": "bank-b", "account": net.account("bank-b").hex(), "bic": "BANKFRPP"}
+        await bank.books.payees.add([payee])
+    async with run_gateway(new_gateway_dir(), books=net.folder / "books" / "books.toml") as hub:
+        assert await hub.answers(*(payment_on(uetr, 0) for uetr in uetrs)) == ["ACSC"] * 5
+        used_ids = hub.gateway.monitor.wallet.used_ids
+        calls = {"read": hub.database, "query_validators": used_ids, "outcome_ever": used_ids}
+        for size in 1, 5:
+            unknown = [str(uuid.uuid4()) for _ in range(size)]
+            await hub.take(*(about(uetr, STATUS) for uetr in uetrs[:size] + unknown))
+            spies = {name: Mock(wraps=getattr(owner, name)) for name, owner in calls.items()}
+            for name, owner in calls.items():
+                monkeypatch.setattr(owner, name, spies[name])
+            assert await hub.process_messages() == ["ACSC"] * size + ["PDNG"] * size
+            counts.append({name: spy.call_count for name, spy in spies.items()})
+    assert counts[0] == counts[1]
+    assert counts[0]["outcome_ever"] == 0
+
+
 async def test_pending_payment_gets_one_warning_at_its_requested_deadline(
     net, new_gateway_dir, uetr
 ):
@@ -339,8 +404,8 @@ async def test_resend_that_adds_or_drops_uetr_is_paid_once(
             assert statuses == ["ACSC", "RJCR NARR", "RJCR NARR"]
             assert await hub.answers(about(uetr, STATUS)) == ["ACSC"]
             status = await hub.answers(sepa_about(STATUS, txid))
-            assert status == ["ACSC" if adds_uetr else "PDNG"]
-            assert adds_uetr or uetr in "".join(re.findall("<AddtlInf>(.*?)<", hub.responses[0]))
+            assert status == ["ACSC" if adds_uetr or folder == gateway_dir else "PDNG"]
+            assert adds_uetr or uetr in re.sub("</?AddtlInf>", "", hub.responses[0])
     assert await fetch_payee_balance(net) == before + 1_00
 
 

@@ -1,7 +1,7 @@
 """Decisions that a database may have lost stop counting, however it went back in time."""
 
 import asyncio
-from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from sqlalchemy import delete, insert, select, text
@@ -25,6 +25,7 @@ from tallystick.services.database.tables.user_data import STORE_METADATA
 from tallystick.services.fraud.screening.administration import read_bank_status
 from tallystick.services.iso.identity import Identity
 from tallystick.services.iso.inquiries.payment_finder import PaymentFinder
+from tallystick.services.iso.inquiries.shared_reads import SharedReads
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.status.lookups import PaymentUse, Unused
 from tallystick.services.iso.store.store_ownership import acquire
@@ -178,8 +179,8 @@ def test_rejection_of_a_lost_message_is_withheld_after_a_restore(gateway):
         return dict.fromkeys(ids, Unused()) | {derive_payment_id("pacs.008", UETR): declined}
 
     declined = PaymentUse(Verdict("RJCT", "MS03", ""))
-    ledger = SimpleNamespace(look_up=look_up, transaction_claims=None)
-    finder = PaymentFinder(gateway.database, gateway.vault, None, ledger, ledger)
+    ledger = Mock(look_up=look_up)
+    finder = PaymentFinder(SharedReads(gateway.database, gateway.vault, None, ledger, ledger), None)
     original = Original(None, None, PaymentIds(None, None, None, UETR), None, None)
     identity, write = Identity(bank=ALDER, account=gateway.account.account), gateway.database.write
     gateway.run(write(acquire, identity, (), b"holder", 1, ()))

@@ -1,23 +1,21 @@
 """Two gateways, and an instant payment between them."""
 
 import uuid
+from unittest.mock import AsyncMock
 
 import pytest
 
 from tallystick.services.iso.delivery.offer_sender import OfferSender
-from tallystick.services.iso.interbank.reply_kinds import (
-    AWAITS_ANSWER,
-)
+from tallystick.services.iso.inquiries.received_statuses import ReceivedStatuses
+from tallystick.services.iso.inquiries.requested_statuses import RequestedStatuses
+from tallystick.services.iso.interbank.reply_kinds import AWAITS_ANSWER
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Row, Side
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER, BIRCH
 from tests.unit.network.iso20022.samples import parse_single_message
-from tests.unit.services.iso.delivery.gateways import (
-    make_outbound_payment,
-    open_gateways,
-)
+from tests.unit.services.iso.delivery.gateways import make_outbound_payment, open_gateways
 from tests.unit.services.iso.instant_samples import (
     build_answer,
     build_instant,
@@ -100,6 +98,15 @@ async def banks(fake_ledger, tmp_path, store):
         )
         yield alder, birch
         await alder.offer_sender.close()
+
+
+async def request_status(bank, text, outgoing=None):
+    """Return a bank's answer to a pacs.028, given what it finds among its outgoing payments."""
+    finder = AsyncMock(**{"find.return_value": outgoing, "reads.searches.get.return_value": None})
+    received = ReceivedStatuses(bank.vault, bank.bank, bank.statuses._writer.agent)
+    statuses = RequestedStatuses(bank.books, finder, received, bank.statuses)
+    (status,) = (await statuses.find(parse_single_message(text).content.payments)).values()
+    return status.verdict
 
 
 async def accept(banks):

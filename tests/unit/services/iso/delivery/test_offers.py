@@ -5,8 +5,6 @@ import copy
 import re
 from dataclasses import replace
 from functools import partial
-from types import SimpleNamespace
-from unittest.mock import AsyncMock
 
 import pytest
 from msgspec import structs
@@ -25,17 +23,13 @@ from tallystick.services.iso.delivery.lost_messages import BREACH_REASON
 from tallystick.services.iso.delivery.message_proofs import prove
 from tallystick.services.iso.delivery.sender import OutboundNotice
 from tallystick.services.iso.inquiries.payment_finder import FoundPayment
-from tallystick.services.iso.inquiries.responder import InquiryHandler
 from tallystick.services.iso.interbank.envelope import (
     ACCEPTANCE,
     ACKNOWLEDGEMENT,
     Notice,
     sign_acknowledgement,
 )
-from tallystick.services.iso.interbank.reply_kinds import (
-    AWAITS_ANSWER,
-    OFFER_DEFERRED,
-)
+from tallystick.services.iso.interbank.reply_kinds import AWAITS_ANSWER, OFFER_DEFERRED
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.screening.delivery_gate import find_withheld
@@ -44,14 +38,9 @@ from tallystick.services.iso.store.offer_state import OfferOutcome
 from tests.books.ledgers import BIRCH
 from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
 from tests.unit.services.iso.delivery import offered_payments
-from tests.unit.services.iso.delivery.gateways import (
-    lose_messages,
-)
-from tests.unit.services.iso.delivery.offered_payments import Payment, accept
-from tests.unit.services.iso.instant_samples import (
-    build_answer,
-    build_investigation,
-)
+from tests.unit.services.iso.delivery.gateways import lose_messages
+from tests.unit.services.iso.delivery.offered_payments import Payment, accept, request_status
+from tests.unit.services.iso.instant_samples import build_answer, build_investigation
 
 banks, store = offered_payments.banks, offered_payments.store
 
@@ -366,10 +355,7 @@ async def test_offer_and_its_return_keep_their_own_statuses(banks):
         (request.replace("pacs.008.001.08", "pacs.004.001.09"), returned, "ACSC"),
         (re.sub("<OrgnlGrpInf>.*</OrgnlGrpInf>", "", request), returned, "RJCT"),
     ):
-        finder = SimpleNamespace(find=AsyncMock(return_value=outgoing))
-        handler = SimpleNamespace(finder=finder, incoming=banks[1].statuses, reporter=banks[1])
-        (inquiry,) = parse_single_message(text).content.payments
-        assert (await InquiryHandler._find_status(handler, inquiry)).status == status
+        assert (await request_status(banks[1], text, outgoing)).status == status
 
 
 @pytest.mark.parametrize("is_paid", [True, False])

@@ -1,6 +1,7 @@
 """A recall of several payments reaches a hub only for the payments that the hub has."""
 
 import re
+from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 from uuid import uuid4
@@ -8,6 +9,7 @@ from uuid import uuid4
 import pytest
 from sqlalchemy import update
 
+from tallystick.network.proofs.payment_refs import encode_refund_reference
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.iso.delivery.inbound_delivery import RECALL_RETRY_MS
 from tallystick.services.iso.delivery.sender import OutboundNotice
@@ -22,7 +24,11 @@ from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.stored_messages import encrypt_messages
 from tests.books.ledgers import ALDER, BIRCH
 from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
-from tests.unit.services.iso.delivery.gateways import make_outbound_payment, open_gateways
+from tests.unit.services.iso.delivery.gateways import (
+    make_outbound_payment,
+    open_gateways,
+    sample_message,
+)
 from tests.unit.services.iso.statements import WRITER
 
 EXTENSION = (
@@ -68,8 +74,11 @@ async def store_recall(fake_ledger, alder, recall, ids):
     (row,) = (await alder.database.read(message_store.find_messages, [new.key])).values()
     finder, reporter = AsyncMock(), SimpleNamespace(books=alder.books, bank=ALDER)
     finder.find.side_effect = [FoundPayment(id_, Verdict("ACSC"), None) for id_ in ids * 2]
-    ledger = SimpleNamespace(before=SimpleNamespace(former_accounts=()))
-    handler = InquiryHandler(alder.vault, finder, reporter, ledger, alder.sender, WRITER, account)
+    wallet = SimpleNamespace(terms=SimpleNamespace(decimals=lambda _: 2))
+    ledger = SimpleNamespace(wallet=wallet, before=SimpleNamespace(former_accounts=()))
+    handler = InquiryHandler(
+        alder.vault, finder, reporter, ledger, alder.sender, WRITER, account, None, None
+    )
     return row, handler
 
 
@@ -83,6 +92,43 @@ def test_each_part_has_one_unchanged_payment_its_own_id_and_no_totals(separator)
         assert re.search(b"<TxInf>.*</TxInf>", part.canonical)[0] in recall.canonical
         assert b"NbOfTxs" not in part.canonical
         assert split_recall(part) == [part]
+
+
+@pytest.mark.parametrize(
+    ("reason", "is_after_recall", "refund_minor", "status"),
+    [
+        ("FOCR", False, 1249_74, "PDCR"),
+        ("MD06", True, 1, "PDCR"),
+        ("MD06", False, 1249_75, "CNCL"),
+        ("FOCR", True, 1, "RJCR"),
+    ],
+)
+async def test_recall_after_a_partial_return_is_cancelled_only_if_all_is_back(
+    fake_ledger, tmp_path, reason, is_after_recall, refund_minor, status
+):
+    accounts = [fake_ledger.get_root_holder(bank) for bank in (BIRCH, ALDER)]
+    message = sample_message("pacs.004.001.09", **{"1250.75": "1.00", "AC04": reason})
+    recall, return_id = sample_message("camt.056.001.08"), derive_message_key(message)
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        id_ = await pay(fake_ledger, alder, birch, UETR)
+        reference = encode_refund_reference(len(fake_ledger.blocks), 0, bytes(12))
+        row, handler = await store_recall(fake_ledger, alder, recall, [id_])
+        outbound = make_outbound_payment(
+            fake_ledger, *accounts, payment=return_id, message=message, amount_minor=1_00
+        )
+        (root,) = await birch.sender.hand_over(ALDER, [outbound])
+        fake_ledger.seal(
+            fake_ledger.make_transfer(*accounts, 1_00, "EUR", return_id, payload_root=root),
+            fake_ledger.make_transfer(*accounts, refund_minor, "EUR", payload_root=reference),
+        )
+        await alder.index()
+        if not is_after_recall:
+            row = replace(row, came_ms=row.came_ms + 1)
+        results = await handler.answer([(row, recall)])
+        (reply,) = results.final + results.interim
+        assert reply.status == status
+        assert b"of 1250.75 EUR was returned" in reply.content
+        assert await list_recalled(fake_ledger, birch) == ([UETR] if status == "PDCR" else [])
 
 
 async def test_recall_of_two_payments_omits_the_withheld_one(fake_ledger, tmp_path):

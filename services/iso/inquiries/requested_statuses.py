@@ -1,0 +1,143 @@
+"""Finds the statuses that a batch of status requests (pacs.028) asks for.
+
+A request can mean an outgoing payment, an incoming one or an offer. A payment is reported as
+unknown only if the ledger, the store and the books have each been searched completely.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple
+
+from tallystick.network.iso20022.values import AskedPayment, PaymentIds
+from tallystick.network.proofs.uetr_ids import UetrId, parse_uetr_id
+from tallystick.network.wire.errors import Refused
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.iso.delivery.offer_statuses import OfferStatuses
+from tallystick.services.iso.inquiries.payment_finder import FoundPayment, PaymentFinder
+from tallystick.services.iso.inquiries.received_statuses import DIRECTION_NEEDED, ReceivedStatuses
+from tallystick.services.iso.messages.message_ids import is_return_id
+from tallystick.services.iso.messages.payment_status import PENDING, REJECTED, Verdict
+from tallystick.services.iso.messages.transaction_ids import get_ledger_uetr
+from tallystick.services.iso.payment.payment_lookup import describe_gap
+
+BATCH_MAX: Final = 100
+"""Maximum number of payments that are looked up together."""
+WRONG_AGENT: Final = "AGNT"
+
+UNKNOWN: Final = Verdict(
+    PENDING,
+    None,
+    "No payment with this id has been received. It is safe to resend it: it is paid at most once.",
+)
+_NOT_STORED: Final = Verdict(
+    PENDING,
+    None,
+    "No stored payment has this end-to-end id, but it may have been paid. Give its UETR or TxId.",
+)
+_NOT_A_PAYMENT: Final = Verdict(
+    PENDING,
+    None,
+    "A pacs.002 reports only on payments. Resend a recall unchanged to get its latest camt.029.",
+)
+
+
+class RequestedStatus(NamedTuple):
+    """The answer for one payment of a request."""
+
+    verdict: Verdict
+    uetr: str | None = None
+    """The UETR of an outgoing payment that was found by another id."""
+
+
+@dataclass(frozen=True, slots=True)
+class RequestedStatuses:
+    """Combines the sources of a status. The payments of a batch share their queries."""
+
+    books: Books
+    finder: PaymentFinder
+    received: ReceivedStatuses
+    offers: OfferStatuses
+
+    async def find(self, requests: Sequence[AskedPayment]) -> dict[AskedPayment, RequestedStatus]:
+        """Return the answer for each of any number of payments."""
+        statuses = dict.fromkeys(requests, RequestedStatus(_NOT_A_PAYMENT))
+        payments = [asked for asked in statuses if not asked.is_about_investigation]
+        for start in range(0, len(payments), BATCH_MAX):
+            statuses |= await self._find_batch(payments[start : start + BATCH_MAX])
+        return statuses
+
+    async def _find_batch(
+        self, requests: Sequence[AskedPayment]
+    ) -> dict[AskedPayment, RequestedStatus]:
+        payments = await asyncio.gather(*map(self._find_sent, requests))
+        sent = dict(zip(requests, payments, strict=True))
+        statuses = {asked: _to_status(asked, payment) for asked, payment in sent.items() if payment}
+        others = {asked: sent[asked] for asked in sent if self._may_be_received(asked, sent[asked])}
+        if not others:
+            return statuses
+        try:
+            verdicts = await self.books.run_query(self._find_received, others)
+        except Refused as error:  # the books are not ready
+            verdicts = dict.fromkeys(others, Verdict(PENDING, None, error.detail))
+        return statuses | {asked: RequestedStatus(verdict) for asked, verdict in verdicts.items()}
+
+    async def _find_sent(self, asked: AskedPayment) -> FoundPayment | None:
+        original = asked.original
+        try:
+            payment = await self.finder.find(original) if get_ledger_uetr(original) else None
+            is_identified = original.ids.uetr or (payment and payment.key)
+            if is_identified or self.received.names_other_sender(asked):
+                return payment
+            return await self._search_sent(asked) or payment
+        except Refused as error:  # the books are not ready
+            return FoundPayment(b"", Verdict(PENDING, None, error.detail), None)
+
+    async def _search_sent(self, asked: AskedPayment) -> FoundPayment | None:
+        """Find an outgoing payment by an id that need not be unique.
+
+        Its rejection is reported only for its UETR. The hub may have paid again with the same
+        `TxId` and a new UETR, and a restore may have lost that message.
+        """
+        id_ = await self.finder.reads.searches.get(asked)
+        if not isinstance(id_, UetrId):
+            return FoundPayment(b"", id_, None) if id_ else None
+        ids = PaymentIds(None, None, None, id_.uetr)
+        payment = await self.finder.find(
+            replace(asked.original, ids=ids, message_name=id_.message_type)
+        )
+        if payment and payment.row and payment.verdict.status != REJECTED:
+            return payment
+        text = f"This id was used with the UETR {id_.uetr}. Give the payment's UETR."
+        return FoundPayment(b"", Verdict(PENDING, None, text), None)
+
+    def _may_be_received(self, asked: AskedPayment, sent: FoundPayment | None) -> bool:
+        """Return whether an incoming payment would take precedence over what has been sent."""
+        if sent is None or not sent.key or (asked.acceptance_time and is_return_id(sent.key)):
+            return True
+        return self.received.names_other_sender(asked) and sent.verdict.reason != WRONG_AGENT
+
+    def _find_received(
+        self, snapshot: ReadSnapshot, sent: dict[AskedPayment, FoundPayment | None]
+    ) -> dict[AskedPayment, Verdict]:
+        """Return the status for each request, unless that of its outgoing payment stands."""
+        verdicts = {}
+        gap = describe_gap(snapshot, self.received.bank)
+        for asked, received in zip(sent, self.received.find(snapshot, list(sent)), strict=True):
+            payment = sent[asked]
+            is_sent = payment and payment.key and not is_return_id(payment.key)
+            if not is_sent and (offered := self.offers.find_status(snapshot, asked)):
+                verdicts[asked] = offered
+            elif received and not (payment and received is DIRECTION_NEEDED):
+                verdicts[asked] = received
+            elif payment is None and gap:
+                verdicts[asked] = Verdict(PENDING, None, gap)
+            elif payment is None:
+                verdicts[asked] = UNKNOWN if get_ledger_uetr(asked.original) else _NOT_STORED
+        return verdicts
+
+
+def _to_status(asked: AskedPayment, payment: FoundPayment) -> RequestedStatus:
+    id_ = parse_uetr_id(payment.key)
+    is_searched = id_ and id_.uetr != get_ledger_uetr(asked.original)
+    return RequestedStatus(payment.verdict, id_.uetr if id_ and is_searched else None)

@@ -1,0 +1,54 @@
+"""Finds how much of a recalled payment is back, and whether the payee's bank keeps the rest."""
+
+from typing import Final, NamedTuple
+
+from tallystick.network.iso20022.values import Return
+from tallystick.network.proofs.uetr_ids import derive_return_ids
+from tallystick.services.database.queries.current_payments import find_reversals
+from tallystick.services.database.queries.payments import get_payment
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.visibility import Viewer
+from tallystick.services.iso.payment.payment_lookup import SettledPayment, find_settled_payments
+from tallystick.services.iso.store.interbank_store import Key, Side, decrypt_payments, fetch_rows
+from tallystick.services.personal_data.vault import Vault
+
+FOLLOWING_RECALL: Final = "FOCR"
+"""The reason of a return that answers a recall."""
+
+
+class ReturnedAmount(NamedTuple):
+    """What has come back of a payment that has a return."""
+
+    total_minor: int
+    """The return and the payee's refunds together."""
+    answers_recall: bool
+
+
+def find_returned_amount(
+    snapshot: ReadSnapshot, vault: Vault, payment: SettledPayment, recalled_ms: int
+) -> ReturnedAmount | None:
+    """Return what has come back of an outgoing payment, or None if no return has settled.
+
+    A return from before `recalled_ms` does not answer this recall.
+    """
+    returns = find_settled_payments(snapshot, derive_return_ids(payment.id))
+    if not returns or payment.payee_bank is None:
+        return None
+    indexed = get_payment(snapshot, Viewer("iso", participant=payment.payer_bank), payment.place)
+    reversals = find_reversals(snapshot, [indexed]).get((indexed.place, indexed.leg), ())
+    places = {reversal.place for reversal in reversals if reversal.is_return}
+    if not places:
+        return None
+    keys = [
+        Key(Side.RECEIVED, payment.payee_bank, item.id) for item in returns if item.place in places
+    ]
+    rows = fetch_rows(snapshot.connection, keys).values()
+    newer_rows = [row for row in rows if row.acknowledgement.taken_ms >= recalled_ms]
+    codes = {
+        reason.code
+        for _, message in filter(None, decrypt_payments(vault, newer_rows))
+        if isinstance(message.content, Return)
+        for reason in message.content.reasons
+    }
+    total_minor = sum(reversal.amount_minor for reversal in reversals)
+    return ReturnedAmount(total_minor, FOLLOWING_RECALL in codes)

@@ -1,0 +1,127 @@
+"""The reads of `PaymentFinder`. Concurrent searches share each query and each ledger lookup.
+
+Nothing is cached: every result is read after it was requested.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+from sqlalchemy import Connection
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.values import AskedPayment
+from tallystick.network.proofs.uetr_ids import UetrId, parse_uetr_id
+from tallystick.services.compliance.restores.reopening import read_restored_ms
+from tallystick.services.compliance.screening.hits import holds_back_hits
+from tallystick.services.iso.inquiries.payment_search import search_sent_payment
+from tallystick.services.iso.inquiries.stored_statuses import StoredStatuses
+from tallystick.services.iso.messages.message_ids import (
+    PAYMENT_CONTENT_TYPES,
+    derive_message_key,
+    is_payment_message,
+)
+from tallystick.services.iso.messages.payment_status import Verdict
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
+from tallystick.services.iso.payment.payment_attempts import needs_attempt_assignment
+from tallystick.services.iso.payment.payment_processor import PaymentProcessor
+from tallystick.services.iso.status.markers import Claim
+from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.call_batcher import SharedLookup
+from tallystick.services.iso.store.message_store import MessageRow
+from tallystick.services.iso.store.store_ownership import owner
+from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.connections import Database
+
+CALLS_MAX: Final = 100
+"""Maximum number of searches that share one read."""
+
+
+class SharedReads:
+    """One batched lookup for each fact that a search needs."""
+
+    def __init__(
+        self,
+        database: Database,
+        vault: Vault,
+        stored_statuses: StoredStatuses,
+        duplicate_check: DuplicateCheck,
+        processor: PaymentProcessor,
+    ) -> None:
+        self._database, self._vault = database, vault
+        self._stored_statuses, self._processor = stored_statuses, processor
+        self.rows = SharedLookup(self._read_rows, CALLS_MAX)
+        self.messages = SharedLookup(self._decrypt_messages, CALLS_MAX)
+        self.searches = SharedLookup(self._search_payments, CALLS_MAX)
+        self.ledger_ids = SharedLookup(duplicate_check.look_up, CALLS_MAX)
+        self.missed_dates = SharedLookup(duplicate_check.fetch_missed_value_dates, CALLS_MAX)
+        self.claims = SharedLookup(processor.transaction_claims.find_claims, CALLS_MAX)
+        self.own_claims = SharedLookup(self._make_claims, CALLS_MAX)
+        self.final_statuses = SharedLookup(self._check_final_statuses, CALLS_MAX)
+        self.current_statuses = SharedLookup(self._fetch_current_statuses, CALLS_MAX)
+        self.unassigned = SharedLookup(self._find_unassigned, CALLS_MAX)
+
+    async def may_have_lost_hits(self) -> bool:
+        """Return whether a restore may have lost an undecided hit."""
+        return await self._database.read(_may_have_lost_hits)
+
+    async def _read_rows(self, keys: Sequence[bytes]) -> dict[bytes, MessageRow]:
+        return await self._database.read(message_store.find_messages, keys)
+
+    async def _decrypt_messages(self, rows: Sequence[MessageRow]) -> dict[MessageRow, Message]:
+        """Return the messages that are neither erased nor corrupt."""
+        pairs = await asyncio.to_thread(message_store.decrypt_intact_rows, self._vault, rows)
+        return {row: message for row, message in pairs if message}
+
+    async def _search_payments(
+        self, requests: Sequence[AskedPayment]
+    ) -> dict[AskedPayment, UetrId | Verdict | None]:
+        return await self._database.read(
+            lambda connection: {
+                asked: search_sent_payment(connection, self._vault, asked) for asked in requests
+            }
+        )
+
+    async def _make_claims(
+        self, rows: Sequence[MessageRow]
+    ) -> dict[MessageRow, Claim | Verdict | None]:
+        messages = await self._decrypt_messages(sorted(rows, key=lambda row: row.number))
+        claims = await self._processor.transaction_claims.claim(list(messages.items()))
+        return {row: claims.get(row.number) for row in rows}
+
+    async def _check_final_statuses(self, rows: Sequence[MessageRow]) -> dict[MessageRow, Verdict]:
+        statuses = await self._stored_statuses.check(rows)
+        return {status.payment[0]: status.verdict for status in statuses}
+
+    async def _fetch_current_statuses(
+        self, rows: Sequence[MessageRow]
+    ) -> dict[MessageRow, Verdict | None]:
+        """Return the statuses of the payments that are on the ledger or await approval."""
+        messages = await self._decrypt_messages(rows)
+        verdicts = await self._processor.fetch_statuses(list(messages.items()))
+        statuses = {}
+        for row in rows:
+            verdict = verdicts.get(row.number)
+            if row not in messages:
+                statuses[row] = await self._processor.fetch_status_by_id(row)
+            elif verdict and not needs_attempt_assignment(messages[row], verdict):
+                statuses[row] = verdict
+        return statuses
+
+    async def _find_unassigned(self, first_ids: Sequence[bytes]) -> dict[bytes, MessageRow]:
+        """Return an unanswered message that may become another attempt, by the first one's id."""
+        keys = await self._database.read(message_store.open_keys, PAYMENT_CONTENT_TYPES)
+        keys = [key for key in keys if key in first_ids or parse_uetr_id(key) is None]
+        messages = await self._decrypt_messages(list((await self._read_rows(keys)).values()))
+        return {
+            derive_message_key(message): row
+            for row, message in messages.items()
+            if is_payment_message(message)
+        }
+
+
+def _may_have_lost_hits(connection: Connection) -> bool:
+    gateway = owner(connection)
+    return bool(
+        gateway and holds_back_hits(connection, gateway.bank) and read_restored_ms(connection)
+    )
