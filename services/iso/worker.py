@@ -38,7 +38,7 @@ from tallystick.services.iso.payment.payment_routes import PaymentWithRow, Statu
 from tallystick.services.iso.scheduler import BATCH_SIZE, SLOW_BATCH_S, YIELD_S, Lane
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import CallBatcher
-from tallystick.services.iso.store.message_store import Traffic
+from tallystick.services.iso.store.message_queries import Traffic
 from tallystick.services.personal_data.vault import CorruptRecord, Vault
 from tallystick.services.runtime.retries import sleep_unless_stopped
 from tallystick.services.sql.connections import Database

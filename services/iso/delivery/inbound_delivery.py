@@ -60,9 +60,7 @@ from tallystick.services.iso.screening.delivery_gate import (
 )
 from tallystick.services.iso.store import interbank_store, offer_store
 from tallystick.services.iso.store.interbank_store import ROWS, Key, Row, State, decode_row
-from tallystick.services.iso.store.offer_state import (
-    OfferOutcome,
-)
+from tallystick.services.iso.store.offer_state import OfferOutcome
 from tallystick.services.iso.store.outbox_store import OutboxEntry, delete_entries
 from tallystick.services.iso.store.stored_messages import decrypt_intact
 from tallystick.services.personal_data.vault import Vault

@@ -25,15 +25,8 @@ from tallystick.services.iso.delivery.sender import (
     SendResults,
     SentContents,
 )
-from tallystick.services.iso.interbank.envelope import (
-    OFFER,
-    OFFER_POLL,
-    Batch,
-    Notice,
-)
-from tallystick.services.iso.interbank.reply_kinds import (
-    ReplyKind,
-)
+from tallystick.services.iso.interbank.envelope import OFFER, OFFER_POLL, Batch, Notice
+from tallystick.services.iso.interbank.reply_kinds import ReplyKind
 from tallystick.services.iso.messages import instant_terms
 from tallystick.services.iso.messages.payment_status import BANK_UNREACHABLE, DUPLICATE_UETR
 from tallystick.services.iso.store.interbank_store import Row

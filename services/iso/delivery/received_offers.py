@@ -31,16 +31,9 @@ from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.iso.delivery.local_identity import AcceptanceTimes
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.interbank import bounds
-from tallystick.services.iso.interbank.envelope import (
-    OFFER,
-    AnnouncedPayment,
-    RejectedMessage,
-)
+from tallystick.services.iso.interbank.envelope import OFFER, AnnouncedPayment, RejectedMessage
 from tallystick.services.iso.interbank.message_validation import build_rejection
-from tallystick.services.iso.interbank.reply_kinds import (
-    AWAITS_ANSWER,
-    OFFER_DEFERRED,
-)
+from tallystick.services.iso.interbank.reply_kinds import AWAITS_ANSWER, OFFER_DEFERRED
 from tallystick.services.iso.messages import instant_terms
 from tallystick.services.iso.messages.message_ids import get_uetr, list_message_keys
 from tallystick.services.iso.messages.payment_log import log_payment
@@ -49,11 +42,7 @@ from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.screening.delivery_gate import DeliveryGate, InboundMessage
 from tallystick.services.iso.store import interbank_store, offer_store
 from tallystick.services.iso.store.interbank_store import Key, Row, Side, State
-from tallystick.services.iso.store.offer_state import (
-    HubAnswer,
-    Offer,
-    rebuild_paid_offer,
-)
+from tallystick.services.iso.store.offer_state import HubAnswer, Offer, rebuild_paid_offer
 from tallystick.services.iso.store.offer_store import to_offer_entry
 from tallystick.services.iso.store.outbox_store import add_entries
 from tallystick.services.iso.store.search_tokens import compute_text_tokens

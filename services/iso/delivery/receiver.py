@@ -80,9 +80,7 @@ from tallystick.services.iso.screening.returned_parties import Originals, read_o
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.customers import identify_customers
 from tallystick.services.iso.store.interbank_store import Key, NewMessage, Row, Side, State
-from tallystick.services.iso.store.offer_state import (
-    Offer,
-)
+from tallystick.services.iso.store.offer_state import Offer
 from tallystick.services.iso.store.offer_store import fetch_offers
 from tallystick.services.iso.store.original_payments import read_original_subjects
 from tallystick.services.personal_data.vault import Vault

@@ -16,9 +16,7 @@ from tallystick.services.database.tables.interbank import HUB_CARDS
 from tallystick.services.iso.messages import instant_terms
 from tallystick.services.iso.store import interbank_store, message_store, offer_store
 from tallystick.services.iso.store.interbank_store import Key, Side
-from tallystick.services.iso.store.offer_state import (
-    OfferState,
-)
+from tallystick.services.iso.store.offer_state import OfferState
 from tallystick.services.iso.store.stored_messages import decrypt_messages
 from tallystick.services.personal_data.vault import Vault
 

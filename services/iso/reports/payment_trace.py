@@ -20,9 +20,7 @@ from tallystick.services.iso.reports import offer_history
 from tallystick.services.iso.reports.message_source import GatewayMessages, read_rejections
 from tallystick.services.iso.store.interbank_store import Side, State
 from tallystick.services.iso.store.message_store import find_messages
-from tallystick.services.iso.store.offer_state import (
-    OfferState,
-)
+from tallystick.services.iso.store.offer_state import OfferState
 from tallystick.services.iso.store.offer_store import fetch_offers
 from tallystick.services.iso.store.store_ownership import owner
 from tallystick.services.payment_timeline import Step, StepRole, Timeline

@@ -8,22 +8,18 @@ win. Numbers are those of `message_numbers`.
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
-from enum import Flag, auto
-from functools import cache
 from itertools import islice
 from typing import Any, Final, TypeVar
 
 from sqlalchemy import (
     ColumnElement,
     Connection,
-    Select,
     bindparam,
     case,
     delete,
     exists,
     func,
     insert,
-    or_,
     select,
     update,
 )
@@ -32,14 +28,20 @@ from sqlalchemy.exc import IntegrityError
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.messages import Message
 from tallystick.services.database.tables.customers import CUSTOMER_PAYMENTS
-from tallystick.services.database.tables.gateway import ANSWERS, GATEWAY, IS_URGENT, MESSAGES, State
-from tallystick.services.iso.messages.status_requests import STATUS_REQUEST
+from tallystick.services.database.tables.gateway import ANSWERS, IS_URGENT, MESSAGES, State
 from tallystick.services.iso.store.message_numbers import (
     build_number,
     get_row_number,
     is_message,
     list_row_numbers,
     select_numbers,
+)
+from tallystick.services.iso.store.message_queries import (
+    HAS_NUMBER,
+    ROW_COLUMNS,
+    Traffic,
+    select_claimable,
+    select_due,
 )
 from tallystick.services.iso.store.stored_messages import (
     NewMessage,
@@ -58,15 +60,6 @@ INTERIM_STATUSES: Final = ("PDNG", "PDCR")
 """The statuses of interim responses, which are followed by a final one."""
 KEYS_PER_QUERY_MAX: Final = 500
 """Maximum number of keys in one SQL condition."""
-
-
-class Traffic(Flag):
-    """The classes of messages that the worker's lanes read separately."""
-
-    URGENT = auto()
-    STATUS_REQUESTS = auto()
-    ORDINARY = auto()
-    ALL = URGENT | STATUS_REQUESTS | ORDINARY
 
 
 class KeyTaken(OperationalError):
@@ -247,7 +240,7 @@ def read_due_messages(
     `count` limits the result, and `busy` lists the numbers of the messages to skip.
     """
     values = {"due_ms": now_ms, "count": count, "busy": list_row_numbers(busy)}
-    return list(map(_to_message_row, connection.execute(_select_due(traffic), values)))
+    return list(map(_to_message_row, connection.execute(select_due(traffic), values)))
 
 
 def claim_due_messages(
@@ -268,7 +261,7 @@ def claim_due_messages(
     """
     values = {"due_ms": due_ms, "count": count, "busy": list_row_numbers(busy), "account": account}
     values["numbers"] = list_row_numbers(reserved)
-    locked = connection.execute(_select_claimable(traffic), values)
+    locked = connection.execute(select_claimable(traffic), values)
     rows = sorted(map(_to_message_row, locked), key=lambda row: row.number)
     _schedule_locked(connection, [row.number for row in rows], until_ms)
     return rows
@@ -277,7 +270,7 @@ def claim_due_messages(
 def renew_claims(connection: Connection, numbers: Sequence[int], until_ms: int) -> None:
     """Extend the claims on messages, without waiting for those that are being changed."""
     for chunk in _iter_chunks(numbers):
-        query = _IDENTITIES.where(_HAS_NUMBER, MESSAGES.c.due_ms < until_ms)
+        query = _IDENTITIES.where(HAS_NUMBER, MESSAGES.c.due_ms < until_ms)
         query = query.with_for_update(skip_locked=True)
         locked = select_numbers(connection, query, numbers=list_row_numbers(chunk))
         _schedule_locked(connection, locked.intersection(chunk), until_ms)
@@ -440,7 +433,7 @@ def read_messages(
     connection: Connection, numbers: Sequence[int], *conditions: ColumnElement[bool]
 ) -> list[MessageRow]:
     """Return those of these messages that are stored and released."""
-    query = select(*_COLUMNS).where(_HAS_NUMBER, MESSAGES.c.state != State.CHECKED, *conditions)
+    query = select(*ROW_COLUMNS).where(HAS_NUMBER, MESSAGES.c.state != State.CHECKED, *conditions)
     requested = set(numbers)
     return [
         row
@@ -478,31 +471,13 @@ def read_backlog(connection: Connection) -> tuple[int, int | None]:
     return row[0], row[1]
 
 
-_COLUMNS: Final = [
-    MESSAGES.c[name]
-    for name in ("number", "key", "name", "state", "people", "sealed", "signed", "came_ms", "file")
-]
 _HAS_KEY: Final = MESSAGES.c.key.in_(bindparam("keys", expanding=True))
-_HAS_NUMBER: Final = MESSAGES.c.number.in_(bindparam("numbers", expanding=True))
-_BY_KEYS: Final = select(*_COLUMNS).where(_HAS_KEY)
-_IS_DUE: Final = MESSAGES.c.due_ms <= bindparam("due_ms")
-_OLDEST: Final = (
-    select(*_COLUMNS)
-    .where(MESSAGES.c.number.not_in(bindparam("busy", expanding=True)))
-    .order_by(MESSAGES.c.due_ms, MESSAGES.c.number)
-    .limit(bindparam("count"))
-)
-_IS_STATUS_REQUEST: Final = MESSAGES.c.name.startswith(STATUS_REQUEST)
-_TRAFFIC_CONDITIONS: Final = {
-    Traffic.URGENT: IS_URGENT,
-    Traffic.STATUS_REQUESTS: _IS_STATUS_REQUEST,
-    Traffic.ORDINARY: ~IS_URGENT & ~_IS_STATUS_REQUEST,
-}
+_BY_KEYS: Final = select(*ROW_COLUMNS).where(_HAS_KEY)
 _IDENTITIES: Final = select(MESSAGES.c.number, MESSAGES.c.file)
 _NUMBERS: Final = _IDENTITIES.add_columns(MESSAGES.c.key).where(_HAS_KEY)
 _LOCK: Final = _IDENTITIES.order_by(MESSAGES.c.number).with_for_update(of=MESSAGES)
 _IN_STATES: Final = _LOCK.where(
-    _HAS_NUMBER, MESSAGES.c.state.in_(bindparam("states", expanding=True))
+    HAS_NUMBER, MESSAGES.c.state.in_(bindparam("states", expanding=True))
 )
 _RELEASED: Final = _LOCK.where(_HAS_KEY, MESSAGES.c.state == int(State.RELEASED))
 _UNSIGNED: Final = _RELEASED.add_columns(MESSAGES.c.key)
@@ -512,28 +487,9 @@ _SIGN: Final = (
     .where(MESSAGES.c.number == bindparam("of"))
     .values(signed=bindparam("bytes"), state=State.SIGNED)
 )
-_COMPLETE: Final = update(MESSAGES).where(_HAS_NUMBER).values(state=State.ENDED, due_ms=None)
+_COMPLETE: Final = update(MESSAGES).where(HAS_NUMBER).values(state=State.ENDED, due_ms=None)
 _INSERT_MESSAGE: Final = insert(MESSAGES)
 _INSERT_RESPONSE: Final = insert(ANSWERS)
-
-
-def _select_oldest(traffic: Traffic) -> Select[Any]:
-    return _OLDEST.where(or_(*(_TRAFFIC_CONDITIONS[member] for member in traffic)))
-
-
-@cache
-def _select_due(traffic: Traffic) -> Select[Any]:
-    return _select_oldest(traffic).where(_IS_DUE)
-
-
-@cache
-def _select_claimable(traffic: Traffic) -> Select[Any]:
-    return (
-        _select_oldest(traffic)
-        .where(_IS_DUE | _HAS_NUMBER, MESSAGES.c.due_ms.is_not(None))
-        .where(exists().where(GATEWAY.c.account == bindparam("account")))
-        .with_for_update(skip_locked=True, of=MESSAGES)
-    )
 
 
 def _lock_rows_in_state(connection: Connection, numbers: Sequence[int], *states: State) -> set[int]:
@@ -545,7 +501,7 @@ def _lock_rows_in_state(connection: Connection, numbers: Sequence[int], *states:
 
 
 def _schedule_locked(connection: Connection, numbers: Iterable[int], due_ms: int) -> None:
-    statement = update(MESSAGES).where(_HAS_NUMBER).values(due_ms=due_ms)
+    statement = update(MESSAGES).where(HAS_NUMBER).values(due_ms=due_ms)
     for chunk in _iter_chunks(list_row_numbers(numbers)):
         connection.execute(statement, {"numbers": chunk})
 

@@ -4,9 +4,7 @@ import pytest
 
 from tallystick.services.iso.delivery.lost_messages import BREACH_REASON
 from tallystick.services.iso.delivery.received_offers import ReceivedOffers
-from tallystick.services.iso.store.offer_state import (
-    Offer,
-)
+from tallystick.services.iso.store.offer_state import Offer
 from tallystick.services.iso.store.offer_store import add_offers
 from tests.books import receiving_bank
 from tests.books.ledgers import ALDER, BIRCH
