@@ -49,12 +49,8 @@ from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.delivery.received_offers import ReceivedOffers
 from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.identity import open_configured_signer
-from tallystick.services.iso.inquiries.payment_finder import PaymentFinder
-from tallystick.services.iso.inquiries.received_statuses import ReceivedStatuses
-from tallystick.services.iso.inquiries.requested_statuses import RequestedStatuses
+from tallystick.services.iso.inquiries.composition import build_inquiry_handler
 from tallystick.services.iso.inquiries.responder import InquiryHandler
-from tallystick.services.iso.inquiries.shared_reads import SharedReads
-from tallystick.services.iso.inquiries.stored_statuses import StoredStatuses
 from tallystick.services.iso.instance import RunningGateway, bind_store, open_store
 from tallystick.services.iso.intake.file_intake import Intake
 from tallystick.services.iso.intake.inbox import Inbox
@@ -208,7 +204,7 @@ async def _assemble_gateway(
         books, vault, bank, unix_ms, writer.agent, config.bank_codes, catch_up
     )
     statuses = OfferStatuses(books, offers, writer)
-    inquiries, processor = _build_inquiry_handler(
+    inquiries, processor = _build_message_handlers(
         config, wallet, vault, reporter, responses, interbank, screening, routing, statuses
     )
     worker = _build_worker(config, database, vault, responses, inquiries, processor)
@@ -273,7 +269,7 @@ def _is_shared(database: Database) -> bool:
     return not isinstance(database, SqliteDatabase)
 
 
-def _build_inquiry_handler(
+def _build_message_handlers(
     config: IsoConfig,
     wallet: Wallet,
     vault: Vault,
@@ -296,27 +292,7 @@ def _build_inquiry_handler(
     processor = PaymentProcessor(
         ledger, books.database, routing, sender, bank, writer, zone, give_up_ms, screening
     )
-    statuses = StoredStatuses(vault, responses, ledger, processor, books)
-    responses.find_corrections = statuses.find_corrections
-
-    def create_finder() -> PaymentFinder:
-        """Each finder batches its own reads, so that no recall waits for status requests."""
-        reads = SharedReads(books.database, vault, statuses, ledger.before, processor)
-        return PaymentFinder(reads, ledger.transactions.forms)
-
-    received = ReceivedStatuses(vault, bank, writer.agent)
-    requested = RequestedStatuses(books, create_finder(), received, incoming)
-    handler = InquiryHandler(
-        vault,
-        create_finder(),
-        reporter,
-        ledger,
-        sender,
-        writer,
-        wallet.account,
-        requested,
-        incoming.offers,
-    )
+    handler = build_inquiry_handler(reporter, ledger, processor, responses, sender, incoming)
     return handler, processor
 
 

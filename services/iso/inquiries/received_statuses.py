@@ -32,10 +32,12 @@ from tallystick.services.iso.inquiries.payment_search import (
     search_keys,
 )
 from tallystick.services.iso.messages.bank_codes import is_same_bank
-from tallystick.services.iso.messages.payment_status import PENDING, REJECTED, SETTLED, Verdict
+from tallystick.services.iso.messages.payment_status import PENDING, REJECTED, Verdict
 from tallystick.services.iso.messages.transaction_ids import list_uetrs
 from tallystick.services.iso.screening.delivery_gate import find_withheld
 from tallystick.services.iso.screening.unapplied_credits import derive_received_key
+from tallystick.services.iso.status.comparison import get_id_status
+from tallystick.services.iso.status.lookups import PaymentUse, Settlement
 from tallystick.services.iso.store import interbank_store, offer_store
 from tallystick.services.iso.store.interbank_store import Key, Side, State
 from tallystick.services.iso.store.stored_messages import decrypt_intact
@@ -131,7 +133,8 @@ class ReceivedStatuses:
             for leg in reversed(legs):
                 if roots.get(key := derive_received_key(leg)) == leg.commitment:
                     entry = str(decode_position(leg.position))
-                    verdicts[key] = Verdict(SETTLED, settled_ms=times_ms[leg.position], entry=entry)
+                    settlement = Settlement(times_ms[leg.position], entry)
+                    verdicts[key] = get_id_status(PaymentUse(settlement))
         for key, offer in offer_store.fetch_offers(connection, keys).items():
             verdicts[key] = describe_offer(offer)
         decrypted = decrypt_intact(partial(interbank_store.decrypt_payments, self.vault), rows)

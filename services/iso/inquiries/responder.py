@@ -21,11 +21,7 @@ from tallystick.common.errors import OperationalError, fail_invariant, require_p
 from tallystick.network.iso20022.business_day_writer import build_business_day_file
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.iso20022.status_writer import (
-    build_payment_status_report,
-    build_recall_resolution,
-    build_rejection_file,
-)
+from tallystick.network.iso20022.status_writer import build_recall_resolution, build_rejection_file
 from tallystick.network.iso20022.values import (
     BusinessDayRequest,
     CustomerTransfer,
@@ -53,6 +49,11 @@ from tallystick.services.iso.inquiries.recall_responses import (
 )
 from tallystick.services.iso.inquiries.requested_statuses import RequestedStatuses
 from tallystick.services.iso.inquiries.returned_amounts import find_returned_amount
+from tallystick.services.iso.inquiries.status_reports import (
+    build_status_replies,
+    get_arrival_time,
+    write_status_report,
+)
 from tallystick.services.iso.inquiries.stored_statuses import LEDGER_UNAVAILABLE, NOT_CONFIRMED
 from tallystick.services.iso.messages.message_ids import PAYMENT_CONTENT_TYPES, response_message_id
 from tallystick.services.iso.messages.payment_status import (
@@ -130,7 +131,8 @@ class InquiryHandler:
         """Process a batch of non-payment messages and return the responses that are available
         now.
         """
-        results = InquiryResults(final=await self._build_status_replies(inquiries))
+        results = InquiryResults()
+        results.final += await build_status_replies(self.statuses, self.responder, inquiries)
         for row, message in inquiries:
             if isinstance(message.content, StatusRequest):
                 continue
@@ -219,7 +221,9 @@ class InquiryHandler:
         """Return the requested reports, or an admi.002 if there are none."""
         files = [
             file
-            async for file in generate_requested_reports(self.reporter, message, _received_at(row))
+            async for file in generate_requested_reports(
+                self.reporter, message, get_arrival_time(row)
+            )
         ]
         replies = [
             Reply(row, "RPRT", response_message_id(row.key, str(index)), file.content)
@@ -244,38 +248,11 @@ class InquiryHandler:
             "NARR",
             text,
             None,
-            _received_at(row),
+            get_arrival_time(row),
             message_id,
             message.header,
         )
         return Reply(row, status, message_id, content)
-
-    async def _build_status_replies(
-        self, inquiries: Sequence[tuple[message_store.MessageRow, Message]]
-    ) -> list[Reply]:
-        """Return a pacs.002 for each payment in the status requests among these messages."""
-        requests = [
-            (row, message, position, asked)
-            for row, message in inquiries
-            if isinstance(message.content, StatusRequest)
-            for position, asked in enumerate(message.content.payments, 1)
-        ]
-        if not requests:
-            return []
-        statuses = await self.statuses.find([asked for *_, asked in requests])
-
-        def build_replies() -> list[Reply]:
-            replies = []
-            for row, message, position, asked in requests:
-                message_id = response_message_id(row.key, str(position))
-                verdict, uetr = statuses[asked]
-                content = self._build_status_report(
-                    message, position, verdict, _received_at(row), message_id, uetr
-                )
-                replies.append(Reply(row, "STAT", message_id, content))
-            return replies
-
-        return await asyncio.to_thread(build_replies)
 
     async def _build_recall_replies(
         self, row: message_store.MessageRow, message: Message, recall: Recall
@@ -294,7 +271,7 @@ class InquiryHandler:
         for index, resolution in enumerate(resolutions, 1):
             message_id = response_message_id(row.key, f"{index} {is_decided}")
             content = build_recall_resolution(
-                self.responder, message, index, *resolution, _received_at(row), message_id
+                self.responder, message, index, *resolution, get_arrival_time(row), message_id
             )
             replies.append(
                 Reply(row, resolution.status if is_decided else "PDCR", message_id, content)
@@ -508,39 +485,8 @@ class InquiryHandler:
             return None
         verdict = payment.verdict
         message_id = response_message_id(payment.key, f"ledger {verdict.status}")
-        return self._build_status_report(message, 1, verdict, now, message_id)
-
-    def _build_status_report(
-        self,
-        request: Message,
-        position: int,
-        verdict: Verdict,
-        now: datetime,
-        message_id: str,
-        uetr: str | None = None,
-    ) -> bytes:
-        """Return the pacs.002 for the payment at this position in a status request."""
-        status = verdict.status, verdict.reason, verdict.text
-        settled, entry = verdict.settlement_time, verdict.entry
-        return build_payment_status_report(
-            self.responder,
-            request,
-            position,
-            *status,
-            now,
-            message_id,
-            settled=settled,
-            entry=entry,
-            derived_uetr=uetr,
-        )
+        return write_status_report(self.responder, message, 1, verdict, now, message_id)
 
 
 def _extract_uetr(key: bytes) -> str:
     return require_present(parse_uetr_id(key), "a payment's key is not a ledger id").uetr
-
-
-def _received_at(row: message_store.MessageRow) -> datetime:
-    """Return when the message was received. Responses use this time so that they are
-    reproducible.
-    """
-    return datetime.fromtimestamp(row.came_ms / 1_000, UTC)

@@ -22,9 +22,11 @@ from tallystick.services.iso.messages.message_ids import (
     is_payment_message,
 )
 from tallystick.services.iso.messages.payment_status import Verdict
-from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
+from tallystick.services.iso.payment.approval_requests import status_for_approval
 from tallystick.services.iso.payment.payment_attempts import needs_attempt_assignment
-from tallystick.services.iso.payment.payment_processor import PaymentProcessor
+from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
+from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
+from tallystick.services.iso.status.lookups import Unused
 from tallystick.services.iso.status.markers import Claim
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import SharedLookup
@@ -45,16 +47,16 @@ class SharedReads:
         database: Database,
         vault: Vault,
         stored_statuses: StoredStatuses,
-        duplicate_check: DuplicateCheck,
+        ledger: Ledger,
         processor: PaymentProcessor,
     ) -> None:
-        self._database, self._vault = database, vault
+        self._database, self._vault, self._ledger = database, vault, ledger
         self._stored_statuses, self._processor = stored_statuses, processor
         self.rows = SharedLookup(self._read_rows, CALLS_MAX)
         self.messages = SharedLookup(self._decrypt_messages, CALLS_MAX)
         self.searches = SharedLookup(self._search_payments, CALLS_MAX)
-        self.ledger_ids = SharedLookup(duplicate_check.look_up, CALLS_MAX)
-        self.missed_dates = SharedLookup(duplicate_check.fetch_missed_value_dates, CALLS_MAX)
+        self.ledger_ids = SharedLookup(ledger.before.look_up, CALLS_MAX)
+        self.missed_dates = SharedLookup(ledger.before.fetch_missed_value_dates, CALLS_MAX)
         self.claims = SharedLookup(processor.transaction_claims.find_claims, CALLS_MAX)
         self.own_claims = SharedLookup(self._make_claims, CALLS_MAX)
         self.final_statuses = SharedLookup(self._check_final_statuses, CALLS_MAX)
@@ -98,7 +100,7 @@ class SharedReads:
     ) -> dict[MessageRow, Verdict | None]:
         """Return the statuses of the payments that are on the ledger or await approval."""
         messages = await self._decrypt_messages(rows)
-        verdicts = await self._processor.fetch_statuses(list(messages.items()))
+        verdicts = await self._fetch_statuses(list(messages.items()))
         statuses = {}
         for row in rows:
             verdict = verdicts.get(row.number)
@@ -107,6 +109,18 @@ class SharedReads:
             elif verdict and not needs_attempt_assignment(messages[row], verdict):
                 statuses[row] = verdict
         return statuses
+
+    async def _fetch_statuses(self, payments: Sequence[PaymentWithRow]) -> StatusesByMessage:
+        """Return the statuses of payments, except those with an unused id and no open approval."""
+        lookups = await self._processor.statuses.look_up(payments)
+        used = [item for item in payments if not isinstance(lookups[item[0].key], Unused)]
+        verdicts = await self._processor.resolve_used_id_statuses(used, lookups)
+        numbers = {row.key: row.number for row, _ in payments if row.number not in verdicts}
+        for key, approval in (await self._ledger.approvals.load(list(numbers))).items():
+            verdict = status_for_approval(approval, self._ledger.wallet.now_ms())
+            if verdict and verdict.is_waiting:
+                verdicts[numbers[key]] = verdict
+        return verdicts
 
     async def _find_unassigned(self, first_ids: Sequence[bytes]) -> dict[bytes, MessageRow]:
         """Return an unanswered message that may become another attempt, by the first one's id."""

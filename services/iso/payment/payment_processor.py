@@ -268,18 +268,6 @@ class PaymentProcessor:
         finally:
             task.cancel()
 
-    async def fetch_statuses(self, payments: Sequence[PaymentWithRow]) -> StatusesByMessage:
-        """Return the statuses of payments, except those with an unused id and no open approval."""
-        lookups = await self.statuses.look_up(payments)
-        used = [item for item in payments if not isinstance(lookups[item[0].key], Unused)]
-        verdicts = await self.resolve_used_id_statuses(used, lookups)
-        numbers = {row.key: row.number for row, _ in payments if row.number not in verdicts}
-        for key, approval in (await self._ledger.approvals.load(list(numbers))).items():
-            verdict = status_for_approval(approval, self._wallet.now_ms())
-            if verdict and verdict.is_waiting:
-                verdicts[numbers[key]] = verdict
-        return verdicts
-
     async def fetch_status_by_id(self, row: message_store.MessageRow) -> Verdict | None:
         """Return the status of an unreadable payment, or None if its id is unused."""
         lookup = (await self._ledger.before.look_up([row.key]))[row.key]

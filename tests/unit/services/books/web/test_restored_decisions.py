@@ -179,7 +179,7 @@ def test_rejection_of_a_lost_message_is_withheld_after_a_restore(gateway):
         return dict.fromkeys(ids, Unused()) | {derive_payment_id("pacs.008", UETR): declined}
 
     declined = PaymentUse(Verdict("RJCT", "MS03", ""))
-    ledger = Mock(look_up=look_up)
+    ledger = Mock(before=Mock(look_up=look_up))
     finder = PaymentFinder(SharedReads(gateway.database, gateway.vault, None, ledger, ledger), None)
     original = Original(None, None, PaymentIds(None, None, None, UETR), None, None)
     identity, write = Identity(bank=ALDER, account=gateway.account.account), gateway.database.write

@@ -1,0 +1,46 @@
+"""Assembles the components that answer inquiries."""
+
+from tallystick.services.iso.delivery.offer_statuses import OfferStatuses
+from tallystick.services.iso.delivery.responses import GatewayResponses
+from tallystick.services.iso.inquiries.payment_finder import PaymentFinder
+from tallystick.services.iso.inquiries.received_statuses import ReceivedStatuses
+from tallystick.services.iso.inquiries.requested_statuses import RequestedStatuses
+from tallystick.services.iso.inquiries.responder import InquiryHandler, NoticeSender
+from tallystick.services.iso.inquiries.shared_reads import SharedReads
+from tallystick.services.iso.inquiries.stored_statuses import StoredStatuses
+from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
+from tallystick.services.iso.reports.account_reports import Reporter
+
+
+def build_inquiry_handler(
+    reporter: Reporter,
+    ledger: Ledger,
+    processor: PaymentProcessor,
+    responses: GatewayResponses,
+    sender: NoticeSender | None,
+    incoming: OfferStatuses,
+) -> InquiryHandler:
+    """Return the handler, and have `responses` confirm stored statuses before it repeats them."""
+    books, bank, writer = reporter.books, reporter.bank, reporter.by
+    vault, wallet = incoming.offers.vault, ledger.wallet
+    statuses = StoredStatuses(vault, responses, ledger, processor, books)
+    responses.find_corrections = statuses.find_corrections
+
+    def create_finder() -> PaymentFinder:
+        """Each finder batches its own reads, so that no recall waits for status requests."""
+        reads = SharedReads(books.database, vault, statuses, ledger, processor)
+        return PaymentFinder(reads, ledger.transactions.forms)
+
+    received = ReceivedStatuses(vault, bank, writer.agent)
+    requested = RequestedStatuses(books, create_finder(), received, incoming)
+    return InquiryHandler(
+        vault,
+        create_finder(),
+        reporter,
+        ledger,
+        sender,
+        writer,
+        wallet.account,
+        requested,
+        incoming.offers,
+    )
