@@ -2,6 +2,7 @@
 
 import json
 import time
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from typing import Annotated
@@ -15,7 +16,6 @@ from tallystick.cli.fraud import history_options as files
 from tallystick.cli.fraud.support import Config, Keystore, PasswordFile, load_signer
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_line, print_result, print_text
-from tallystick.common.errors import OperationalError
 from tallystick.deploy.compliance.fraud_folder import (
     DEFAULT_CONFIG,
     format_config_option,
@@ -28,23 +28,17 @@ from tallystick.services.compliance.fraud_alerts.queries import (
 from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.tables.fraud import Health
 from tallystick.services.fraud.config import (
-    FraudConfig,
     load_config,
     load_feature_settings,
     query_books,
 )
-from tallystick.services.fraud.history.examples import build_history_examples
-from tallystick.services.fraud.history.reader import HistoryOptions, parse_start_time, read_history
-from tallystick.services.fraud.ledger_examples import load_ledger_examples
+from tallystick.services.fraud.history.reader import parse_start_time, read_history
 from tallystick.services.fraud.model_approval import (
     ApprovalState,
     DecisionKind,
-    check_signer,
     read_approval_state,
-    record_decision,
 )
 from tallystick.services.fraud.settings_log import load_settings_log
-from tallystick.services.fraud.training_examples import Example
 
 fraud_app = top_level_group("fraud")
 
@@ -142,31 +136,25 @@ def train(
     """Train and evaluate a model, and sign it as its author. The same data always produces the same
     model.
     """
+    from tallystick.deploy.compliance.model_training import TrainingRequest, train_and_sign
     from tallystick.services.fraud.model_builder import (
         DatasetSize,
-        build_model,
-        combine_training_data,
     )
 
     files.require_history(history, before=before, no_synthetic=no_synthetic)
     settings = share_directories(load_config(config))
     signer = load_signer(keystore, password_file)
-    # Training is slow, so check first that its result can be signed and recorded.
-    check_signer(settings.keys, name, signer)
-    read_approval_state(settings.models, settings.keys, settings.trusted_until)
-    size = DatasetSize(days, people, populations)
-    # An earlier release had only version 1, and its commands must give the same scores.
-    default_version = 2 if history or settings.thresholds or settings.customers else 1
-    version = features or default_version
-    real_examples = _load_training_examples(settings, ledger, history, options, before)
-    examples, source = combine_training_data(
-        None if no_synthetic else size, seed, version, *real_examples
+    request = TrainingRequest(
+        size=DatasetSize(days, people, populations),
+        seed=seed,
+        features=features,
+        uses_synthetic=not no_synthetic,
+        uses_ledger=ledger,
+        history=history,
+        history_options=options,
+        before=before,
     )
-    model = build_model(settings.models, examples, source, size, version)
-    state = record_decision(
-        settings.models, settings.keys, "made", model, name, signer, settings.trusted_until
-    )
-    share_directories(settings, settings.models)
+    model, version, source, state = train_and_sign(settings, request, name, signer)
     print_result(
         as_json,
         _approval_state_to_json(state) | {"model": model, "features": version},
@@ -178,27 +166,6 @@ def train(
     )
     if features is None and version == 1 and not as_json:
         typer.echo("note: this is a version 1 model; --features 2 detects more fraud", err=True)
-
-
-def _load_training_examples(
-    settings: FraudConfig,
-    ledger: bool,
-    history: Path | None,
-    options: HistoryOptions,
-    before: str,
-) -> tuple[list[Example] | None, list[Example] | None]:
-    """Return the examples from the ledger and from the history file, or None if not requested."""
-    ledger_examples = file_examples = None
-    if history is not None:
-        payments = read_history(history, options, load_feature_settings(settings))
-        before_ms = parse_start_time(before, options) if before else None
-        file_examples = build_history_examples(payments, before_ms)
-    if ledger:
-        ledger_examples = query_books(
-            settings,
-            lambda books: load_ledger_examples(books, load_feature_settings(settings, books)),
-        )
-    return ledger_examples, file_examples
 
 
 @fraud_app.command("judge", hidden=True)
@@ -218,7 +185,7 @@ def evaluate(
 ) -> None:
     """Evaluate a fraud model on a payment history file. By default, the command uses simulated
     payments that were not used to train the model or to produce its model card."""
-
+    from tallystick.deploy.compliance.model_decisions import resolve_model_name
     from tallystick.services.fraud.history_evaluation import (
         evaluate_history,
         format_history_evaluation,
@@ -229,7 +196,7 @@ def evaluate(
 
     files.require_history(history, since=since, alerts=alerts != 0.5)
     settings = share_directories(load_config(config))
-    loaded_model = load_model(settings.models, _resolve_model_name(settings, model))
+    loaded_model = load_model(settings.models, resolve_model_name(settings, model))
     if history is not None:
         payments = read_history(history, options, load_feature_settings(settings))
         since_ms = parse_start_time(since, options) if since else 0
@@ -383,25 +350,10 @@ def _record_decision(
     password_file: Path | None,
     as_json: bool,
 ) -> None:
-    from tallystick.services.fraud.models.model_store import load_model
+    from tallystick.deploy.compliance.model_decisions import decide_on_model
 
-    settings = share_directories(load_config(config))
-    if kind == "approved":
-        model = _resolve_model_name(settings, model)
-        load_model(settings.models, model)  # never approve a model that cannot be loaded
-    signer = load_signer(keystore, password_file)
-    state = record_decision(
-        settings.models, settings.keys, kind, model, name, signer, settings.trusted_until
-    )
-    share_directories(settings, settings.models)
-    if kind == "back" and state.active is not None:
-        try:
-            load_model(settings.models, state.active)
-        except OperationalError as error:
-            fail(
-                f"the model was rolled back, but the previous one cannot be loaded: {error}. "
-                "Restore its directory, or roll back again"
-            )
+    open_key = partial(load_signer, keystore, password_file)
+    state = decide_on_model(config, kind, model, name, open_key)
     print_result(as_json, _approval_state_to_json(state), *_format_approval_state(state))
 
 
@@ -424,18 +376,3 @@ def _format_approval_state(state: ApprovalState) -> list[str]:
     if state.shadow is not None:
         lines.append(f"{state.shadow}: awaiting approval; trained by {state.authors[state.shadow]}")
     return lines
-
-
-def _resolve_model_name(settings: FraudConfig, prefix: str) -> str:
-    """Return the full name of the only model that starts with `prefix`. Otherwise raise
-    `OperationalError`, listing the available models.
-    """
-    folders = settings.models.iterdir() if settings.models.is_dir() else ()
-    names = sorted(folder.name for folder in folders if folder.is_dir())
-    matches = [name for name in names if prefix and name.startswith(prefix)]
-    if len(matches) == 1:
-        return matches[0]
-    available = ", ".join(name[:12] for name in names) or "none"
-    raise OperationalError(
-        f"{prefix!r} matches {len(matches)} models in {settings.models}; available models: {available}"
-    )

@@ -1,9 +1,9 @@
 """The `tallystick fraud screening` commands, which manage sanctions lists and test names."""
 
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from datetime import UTC, datetime
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
 from typing import Annotated, TypeVar
 
@@ -17,8 +17,7 @@ from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError, format_error
-from tallystick.deploy.compliance.fraud_folder import DEFAULT_CONFIG, read_opened_accounts
-from tallystick.network.wire.errors import Refused
+from tallystick.deploy.compliance.fraud_folder import DEFAULT_CONFIG
 from tallystick.services.compliance.cases.blocked_amount_queries import (
     BlockedAmount,
     list_blocked_amounts,
@@ -28,13 +27,11 @@ from tallystick.services.compliance.cases.customer_freezes import (
     read_freeze_state,
 )
 from tallystick.services.compliance.screening.hits import set_dual_approval_to_clear
-from tallystick.services.compliance.screening.lists import ListVersion, list_versions
+from tallystick.services.compliance.screening.lists import ListVersion
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.store.access_log import OPERATOR_AUTHOR
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.config import FraudConfig, load_config, query_books
-from tallystick.services.fraud.screening.bank_parties import count_unnamed_accounts
-from tallystick.services.fraud.screening.coverage import describe_coverage_gaps
 from tallystick.services.fraud.screening.embargoes import (
     parse_countries,
     read_embargoes,
@@ -233,26 +230,9 @@ def status(
     """Show the sanctions lists, whether they are active, and their hits. Exits with 1 unless the
     whole payee directory has been screened against the sanctions lists shown.
     """
-    from tallystick.services.fraud.screening.administration import BankStatus, read_bank_status
-    from tallystick.services.fraud.screening.composition import open_screener
+    from tallystick.deploy.compliance.screening_status import read_screening_status
 
-    async def read_status(
-        books: Books, bank_id: int, settings: FraudConfig
-    ) -> "tuple[BankStatus, list[ListVersion], int, list[str], bool]":
-        own = set(map(bytes.fromhex, (settings.account, *read_opened_accounts(config).values())))
-        async with open_screener(settings, books) as screener:
-            unnamed_count = await books.run_query_on_any_schema(
-                lambda snapshot: count_unnamed_accounts(snapshot, screener.vault, bank_id, own)
-            )
-            are_frozen = False
-            with suppress(Refused):  # the gaps then say why the ledger cannot be read
-                state = await screener.books.run_query(read_freeze_state, screener.vault, bank_id)
-                are_frozen = state != "pending"
-        versions = await books.database.read(list_versions, bank_id, ended=history)
-        gaps = await describe_coverage_gaps(books, bank_id)
-        bank_status = await books.database.read(read_bank_status, bank_id)
-        return bank_status, versions, unnamed_count, gaps, are_frozen
-
+    read_status = partial(read_screening_status, config=config, history=history)
     screening_status, versions, unnamed_count, gaps, are_frozen = _run_for_bank(
         config, bank, read_status
     )
