@@ -35,7 +35,7 @@ def issue_access_token(
     scope_names: Sequence[str],
     participant: str,
     days: int,
-    account_ids: Sequence[str],
+    account_ids: list[str],
 ) -> IssuedToken:
     """Return a new token, or raise `OperationalError`. `participant` is a name, a number or ""."""
     scopes = parse_known_scopes(scope_names)

@@ -36,7 +36,7 @@ _PROBE_TIMEOUT_S: Final = 10.0
 class IssuerRotation(NamedTuple):
     """The new key's id, and the tokens that it has signed."""
 
-    kid: str
+    kid: str | None
     tokens_dir: Path
     token_names: list[str]
     statuses: dict[str, int]

@@ -40,6 +40,7 @@ from tallystick.wallet.tabular.amount_parser import (
     infer_decimal_separator,
     normalize_amount,
 )
+from tallystick.wallet.tabular.cell_spellings import is_null
 from tallystick.wallet.tabular.column_headers import (
     PAYMENT_HEADERS,
     format_unused_headers,
@@ -290,7 +291,7 @@ class _RowParser:
             asset,
             self._parse_minor(amount, asset, is_minor=self._amount_field == "amount_minor"),
             PaymentResult.RELEASED if is_release else cells.parse_result(fields.get("status", "")),
-            NO_LIMIT if cells.is_null(limit) else self._parse_minor(limit, asset, minimum_minor=0),
+            NO_LIMIT if is_null(limit) else self._parse_minor(limit, asset, minimum_minor=0),
             bank=cells.parse_bank(fields.get("payer_bank", ""), self._default_bank(fields, payer)),
             payer_kind=cells.parse_customer_kind(fields.get("payer_kind", "")),
             payee_kind=cells.parse_customer_kind(fields.get("payee_kind", "")),
@@ -415,6 +416,6 @@ def _drop_duplicates(payments: Iterable[LabelledPayment]) -> Iterator[LabelledPa
             payment.amount_minor,
             payment.result,
         )
-        if cells.is_null(record.id) or key not in seen_keys:
+        if is_null(record.id) or key not in seen_keys:
             seen_keys.add(key)
             yield record
