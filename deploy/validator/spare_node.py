@@ -7,7 +7,6 @@ compromised. The bank's root account signs the activation separately (`wallet`).
 
 import secrets
 import shutil
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -19,6 +18,7 @@ import msgspec
 from tallystick.common.atomic_files import sync_file, sync_folder, write_output
 from tallystick.common.errors import OperationalError
 from tallystick.common.key_source import ExternalKey
+from tallystick.common.terminal_output import print_warning
 from tallystick.deploy.credentials.validator_keys import MemberKeys, create_member_keys
 from tallystick.deploy.settings_edits import Values, apply_edits, read_text_and_values
 from tallystick.network.transport.peer import find_pinned_certificate_error
@@ -173,9 +173,8 @@ def _ensure_storage_key(sources: Sequence[str], folder: Path) -> KeyEncryptionKe
     try:
         return open_key(sources[0], folder) if sources else None
     except OperationalError as error:
-        print(
-            f"warning: the new keys are not encrypted ({error}); run `tallystick node encrypt-keys`",
-            file=sys.stderr,
+        print_warning(
+            f"the new keys are not encrypted ({error}); run `tallystick node encrypt-keys`"
         )
         return None
 
