@@ -87,7 +87,9 @@ def on_view_timeout(state: PbftState, now_ms: int) -> None:
     """
     state.view_timer.expire()
     complain(state, state.view, Cause.TIMEOUT)
-    if state.current_term is None:
+    own_change = state.own_view_change
+    has_requested_view = own_change is not None and own_change.view == state.view
+    if not state.active and not has_requested_view:
         start_view_change(state, View(state.view + 1), now_ms)
 
 

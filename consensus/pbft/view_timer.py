@@ -137,6 +137,7 @@ class ViewTimer:
         also left, so that this validator does not run ahead through views on its own.
         """
         self._is_running, self._earliest_timeout_ms = False, 0
+        self._is_leader_disconnected = False  # the next leader gets the whole timeout
         self._restart(now_ms, 0)
 
     def on_quorum_left_view(self, now_ms: int) -> None:

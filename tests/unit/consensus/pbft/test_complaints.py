@@ -172,3 +172,25 @@ def test_follower_validates_no_more_blocks_than_the_pipeline_holds():
     assert len(cluster.validators[1].judged) == 2
     cluster.deliver(excluding_nodes(0))
     assert cluster.heights()[1:] == [5] * 3
+
+
+def test_restarted_validator_that_alone_sees_a_quorum_leave_does_not_deadlock():
+    """Leader 1 opens its view for validator 3 only, which restarts without having requested it."""
+    cluster = PbftCluster()
+    cluster.leave_view(0, 1, 2)
+    (leaders_change,) = cluster.queued_messages(ViewChange, sender=1)
+    cluster.deliver(lambda _, to, message: to == 1 or (to == 3 and isinstance(message, NewView)))
+    cluster.crash(1)
+    cluster.restart(3)
+    cluster.handle_event(3, message_event(1, leaders_change))
+    cluster.run(1_000)
+    assert list_views(cluster, (0, 2, 3)) == [2] * 3
+
+
+def test_leader_that_disconnects_does_not_shorten_its_successors_timeout():
+    cluster = PbftCluster()
+    cluster.handle_event(2, PeerDown(0))
+    make_complain(cluster, 0)
+    cluster.deliver(only_types(Complaint, ViewChange))
+    cluster.tick(TIMING.view_timeout_ms - 1, 2)
+    assert not cluster.queued_messages(Complaint)
