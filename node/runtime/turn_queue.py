@@ -1,7 +1,8 @@
 """A queue in which parties take turns, each within a share of the time and all within a larger one.
 
 The cost of a turn is known only afterwards, so a party may go into debt and then waits until it is
-repaid. `scheduler` decides what counts as a turn.
+repaid. While parties wait, none gets more than a round ahead of the others (fair queueing), so long
+turns gain nothing over short ones. `scheduler` decides what counts as a turn.
 """
 
 import asyncio
@@ -62,6 +63,10 @@ class TurnQueue:
         """By party and flow. The flow that was served last comes last."""
         self._repaid_at_s = BoundedCache[Hashable, float](limit=PARTIES_MAX)
         self._all_repaid_at_s = 0.0
+        self._service_s = BoundedCache[Hashable, float](limit=PARTIES_MAX)
+        """Each party's cumulative cost, as far as it counts towards the order."""
+        self._least_service_s = 0.0
+        """That of the party that is furthest behind. Idle parties rejoin here."""
         self._is_taken = False
         self._round_cost_s = 0.0
         self._round_turns = 0
@@ -80,6 +85,9 @@ class TurnQueue:
         party_s = max(began_s, self._get_repayment_time(caller.party))
         self._repaid_at_s.put(caller.party, party_s + cost_s / self._shares.party)
         self._all_repaid_at_s = max(began_s, self._all_repaid_at_s) + cost_s / self._shares.total
+        # Time that no other party was waiting for counts as one round at most.
+        service_s = min(self._get_service(caller.party), self._least_service_s + ROUND_S)
+        self._service_s.put(caller.party, service_s + cost_s)
         self.used_s += cost_s
         self._round_cost_s += cost_s
         self._round_turns += 1
@@ -89,6 +97,9 @@ class TurnQueue:
     def _get_repayment_time(self, party: Hashable) -> float:
         return self._repaid_at_s.get(party) or 0.0
 
+    def _get_service(self, party: Hashable) -> float:
+        return max(self._service_s.get(party) or 0.0, self._least_service_s)
+
     def _compute_pause_s(self, party: Hashable) -> float:
         """Return how long debts keep a party waiting. The result is negative if it has credit."""
         party_s = self._get_repayment_time(party) - PARTY_BURST_S
@@ -96,6 +107,8 @@ class TurnQueue:
         return max(party_s, total_s) - asyncio.get_running_loop().time()
 
     def _may_begin(self, party: Hashable) -> bool:
+        if self._waiters and self._get_service(party) > self._least_service_s + ROUND_S:
+            return False
         has_room = not self._is_taken and self._round_cost_s < ROUND_S
         return has_room and self._compute_pause_s(party) <= 0
 
@@ -138,11 +151,14 @@ class TurnQueue:
             self._timer = None
         if self._is_taken or not self._waiters:
             return
-        parties = sorted(self._waiters, key=self._get_repayment_time)
-        if (pause_s := self._compute_pause_s(parties[0])) > 0:
+        pauses_s = {party: self._compute_pause_s(party) for party in self._waiters}
+        if (pause_s := min(pauses_s.values())) > 0:
             loop = asyncio.get_running_loop()
             self._timer = loop.call_later(max(pause_s, TIMER_S_MIN), self._schedule_round)
             return
+        parties = [party for party in self._waiters if pauses_s[party] <= 0]
+        parties.sort(key=lambda party: (self._get_service(party), self._get_repayment_time(party)))
+        self._least_service_s = self._get_service(parties[0])
         ready_parties = filter(self._may_begin, parties[:wakeup_count])
         lines = [_interleave(self._waiters[party].values()) for party in ready_parties]
         for waiter in islice(_interleave(lines), wakeup_count):

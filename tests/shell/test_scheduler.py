@@ -102,6 +102,14 @@ async def test_floods_split_the_total_share_and_a_light_party_goes_first(process
 
 
 @in_virtual_time
+async def test_long_steps_gain_nothing_over_short_ones(processor):
+    for party, step_s in enumerate((0.02, 0.02, 0.0005)):
+        processor.flood(Caller(party, ""), 10, step_s)
+    await asyncio.sleep(FLOOD_S / 2)
+    assert min(processor.used_s.values()) > 0.9 * max(processor.used_s.values())
+
+
+@in_virtual_time
 async def test_customers_flood_delays_another_customer_by_one_turn_and_not_the_bank(processor):
     def identify_customer(name):
         principal = Principal(name, frozenset({Scope.READ_ACCOUNTS}), 1, frozenset({bytes(20)}))
