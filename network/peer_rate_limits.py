@@ -43,6 +43,14 @@ BUDGETS: Mapping[Channel, ChannelBudget] = {
 CONNECTIONS = Rate(1, 8)
 """Established connections. Each makes the node send the peer its pending transactions."""
 
+OVERHEAD_MS = Rate(150, 500)
+"""Time spent on frames that give the node nothing to store or verify, such as requests, duplicates
+and unrequested responses. Their sizes say little about their cost.
+"""
+
+FRAME_OVERHEAD_MS_MAX = 50
+"""The most that one such frame is charged, because the process may have been suspended."""
+
 INVALID_MESSAGES_MAX = 8
 """Invalid messages tolerated. The count drops by one every `INVALID_MESSAGE_DECAY_MS`."""
 
@@ -83,6 +91,7 @@ class PeerBudget:
         "_connections",
         "_decayed_at_ms",
         "_invalid_count",
+        "_overhead",
         "invalid_total",
     )
 
@@ -92,6 +101,7 @@ class PeerBudget:
             for channel, budget in budgets.items()
         }
         self._connections = TokenBucket(CONNECTIONS, now_ms)
+        self._overhead = TokenBucket(OVERHEAD_MS, now_ms)
         self._invalid_count = 0
         self._decayed_at_ms = now_ms
         self._banned_until_ms = 0
@@ -101,6 +111,10 @@ class PeerBudget:
         """Charge frames totalling `size` bytes, and return the milliseconds to pause reading."""
         byte_bucket, frame_bucket = self._buckets[channel]
         return max(byte_bucket.spend(size, now_ms), frame_bucket.spend(frames, now_ms))
+
+    def charge_overhead(self, elapsed_ms: int, now_ms: int) -> int:
+        """Charge a frame to `OVERHEAD_MS`, and return the milliseconds to pause reading."""
+        return self._overhead.spend(min(elapsed_ms, FRAME_OVERHEAD_MS_MAX), now_ms)
 
     def admit_connection(self, now_ms: int) -> bool:
         """Count a new connection, or return False if the peer is banned or reconnects too often."""

@@ -140,17 +140,18 @@ class CatchUpClient:
         if not self._connected_peers:
             self._any_connected.clear()
 
-    def on_frame(self, peer: NodeId, frame: bytes) -> None:
+    def on_frame(self, peer: NodeId, frame: bytes) -> bool:
         future, pending = self._response_future, self._pending_request
         if pending is None or peer != pending[0] or future is None or future.done():
-            return
+            return False
         try:
             channel, payload = unpack(frame)
             message = CATCH_UP_MESSAGE.decode(payload) if channel is Channel.CATCH_UP else None
         except Refused:
-            return
+            return False
         if message is not None and is_response_to(pending[1], message):
             future.set_result(message)
+        return future.done()
 
 
 class PeerBlockFetcher:

@@ -189,6 +189,8 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self.may_restart = False
         """Whether the cause of a halt lies outside the node, so that a restart is safe."""
         self._pending: deque[_PendingBatch] = deque()
+        self._job_count = 0
+        """How many writes and verifications the core has requested."""
         self._tokens = count(1)
         self._submissions = Submissions(self._handle_event, self._tokens)
         self.leadership = Leadership(
@@ -244,12 +246,16 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
     def on_peer_down(self, peer: NodeId) -> None:
         self._handle_event(PeerDown(peer))
 
-    def on_frame(self, peer: NodeId, frame: bytes) -> None:
-        """Handle a message from a peer immediately, unless it is a request that takes turns."""
+    def on_frame(self, peer: NodeId, frame: bytes) -> bool:
+        """Handle a message from a peer immediately, unless it is a request that takes turns. Return
+        whether it led to a write or to a verification of transactions.
+        """
         if is_history_request(frame):
             self._history_requests.put(peer, frame)
-        else:
-            self._handle_event(PeerFrame(peer, frame))
+            return False
+        job_count = self._job_count
+        self._handle_event(PeerFrame(peer, frame))
+        return self._job_count > job_count
 
     async def submit(
         self,
@@ -358,6 +364,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
 
     def _enqueue_batch(self, batch: DiskBatch, held_messages: Sequence[Outgoing]) -> None:
         self._pending.append(_PendingBatch(batch.token, list(held_messages)))
+        self._job_count += 1
         self._writer.enqueue(batch)
 
     def _on_written(self, commit: GroupCommit) -> None:
@@ -389,6 +396,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
             case SendNow(to, frame):
                 self._network.send(to, frame, promise=False)
             case CheckBodies():
+                self._job_count += 1
                 self._checks.put(outgoing)
             case Reply(token, answers):
                 self._submissions.reply(token, answers)

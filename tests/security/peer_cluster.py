@@ -41,8 +41,9 @@ class RecordingSink:
     def on_peer_down(self, peer: NodeId) -> None:
         self.down.append(peer)
 
-    def on_frame(self, peer: NodeId, frame: bytes) -> None:
+    def on_frame(self, peer: NodeId, frame: bytes) -> bool:
         self.frames.append((peer, frame))
+        return True
 
 
 class PeerCluster:

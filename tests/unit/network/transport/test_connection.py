@@ -17,7 +17,8 @@ class NullSink:
 
     def on_peer_down(self, peer: NodeId) -> None: ...
 
-    def on_frame(self, peer: NodeId, frame: bytes) -> None: ...
+    def on_frame(self, peer: NodeId, frame: bytes) -> bool:
+        return False
 
 
 async def test_ping_from_closed_peer_ends_link_without_logging() -> None:
