@@ -5,12 +5,16 @@ changes its leader every few blocks. It is a local policy, which followers do no
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import chain, zip_longest
+from itertools import accumulate, chain, zip_longest
 from operator import itemgetter
+from typing import Final
 
 from tallystick.contracts.execution_cost import work_of
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.work_estimates import WorkEstimates
+
+AGE_STRETCH: Final = 2
+"""Positions by age count double, so a bank's oldest transactions get a third of its part."""
 
 
 def order_fairly(
@@ -38,23 +42,36 @@ def order_fairly(
 def _rank_queue(
     queue: Sequence[CheckedBody], costs: Sequence[int]
 ) -> Iterator[tuple[int, CheckedBody]]:
-    """Yield a bank's transactions by their accounts' cumulative work, each with the bank's.
+    """Yield a bank's transactions in order, each with the bank's cumulative work.
 
-    The oldest one's declared work does not count for its own rank, so that cheaper transactions
-    cannot overtake it indefinitely.
+    Each takes the better of its positions by account and by age. Its account alone would not do:
+    a crowd of other accounts would limit a busy one, such as the attester's, to one per block.
+    The oldest one's declared work does not count for its own rank.
     """
+    head_start = work_of(queue[0].transaction)
+    positions = [AGE_STRETCH * work for work in accumulate(costs)]
+    position = 0
+    for index in _order_by_account(queue, costs, head_start):
+        position += costs[index]
+        positions[index] = min(positions[index], position)
+    bank_work = 0
+    for index in sorted(range(len(queue)), key=positions.__getitem__):
+        bank_work += costs[index]
+        yield (bank_work - head_start if index == 0 else bank_work), queue[index]
+
+
+def _order_by_account(
+    queue: Sequence[CheckedBody], costs: Sequence[int], head_start: int
+) -> list[int]:
+    """Return the indexes of a bank's transactions, sorted by their accounts' cumulative work."""
     account_work: dict[bytes, int] = {}
     ranks = []
     for body, cost in zip(queue, costs, strict=True):
         account = body.transaction.account
         account_work[account] = account_work.get(account, 0) + cost
         ranks.append(account_work[account])
-    head_start = work_of(queue[0].transaction)
     ranks[0] -= head_start
-    bank_work = 0
-    for index in sorted(range(len(queue)), key=ranks.__getitem__):
-        bank_work += costs[index]
-        yield (bank_work - head_start if index == 0 else bank_work), queue[index]
+    return sorted(range(len(queue)), key=ranks.__getitem__)
 
 
 def fill_block(

@@ -40,6 +40,11 @@ def test_cheap_payment_overtakes_many_costly_accounts_but_not_the_oldest():
     assert select_indexes([*costly, (1, 99, 1)], work_max=200) == [0, 20, 1]
 
 
+def test_many_accounts_leave_a_third_of_the_block_to_a_busy_accounts_older_payments():
+    crowd = [(1, account, 1) for account in range(30)]
+    assert set(select_indexes([(1, 99, 1)] * 10 + crowd, transactions_max=21)) >= set(range(7))
+
+
 def test_junk_gets_only_the_room_that_banks_leave():
     transactions = [(UNKNOWN_BANK, 1, 1)] * 3 + [(1, 2, 1)] * 3
     assert select_indexes(transactions, transactions_max=4) == [3, 4, 5, 0]
