@@ -1,6 +1,7 @@
 """Searches the store for payments by the ids from which no ledger id follows.
 
-A `TxId` or an end-to-end id need not be unique, so every id that a request gives must match.
+A `TxId` or an end-to-end id need not be unique, so the other ids, the amount and the value date
+that a request gives must match too.
 """
 
 from typing import Final
@@ -14,14 +15,17 @@ from tallystick.network.iso20022.values import (
     AskedPayment,
     BankTransfer,
     CustomerTransfer,
+    Initiation,
     Original,
     Return,
 )
 from tallystick.network.proofs.uetr_ids import MESSAGE_TYPES, UetrId, parse_uetr_id
 from tallystick.services.database.tables.gateway import MESSAGES, State
 from tallystick.services.iso.messages.bank_codes import is_same_bank
+from tallystick.services.iso.messages.execution_dates import value_date
+from tallystick.services.iso.messages.message_ids import get_uetr
 from tallystick.services.iso.messages.payment_status import PENDING, Verdict
-from tallystick.services.iso.messages.transaction_ids import get_ledger_uetr
+from tallystick.services.iso.messages.transaction_ids import get_ledger_uetr, list_uetrs
 from tallystick.services.iso.store.message_index import is_index_complete
 from tallystick.services.iso.store.message_store import decrypt_intact_rows, find_messages
 from tallystick.services.iso.store.search_tokens import compute_text_tokens
@@ -107,13 +111,30 @@ def matches_request(message: Message, asked: AskedPayment) -> bool:
     is_other_message = original.message_id not in (details.message_id, *NO_TRANSACTION_IDS)
     if is_other_message and not get_ledger_uetr(original):  # customers repeat end-to-end ids
         return False
-    content, amount = message.content, original.amount
-    if isinstance(content, CustomerTransfer | BankTransfer) and amount and amount != content.amount:
+    if _has_other_terms(message, original):
         return False
-    debtor_agent = details.debtor_agent
+    content, debtor_agent = message.content, details.debtor_agent
     if isinstance(content, Return):
         debtor_agent = content.original.debtor_agent
     elif is_same_bank(details.creditor_agent, asked.creditor_agent) is False:
         return False
     is_other_debtor = is_same_bank(debtor_agent, original.debtor_agent) is False
     return asked.has_default_agent or not is_other_debtor
+
+
+def _has_other_terms(message: Message, original: Original) -> bool:
+    """Return whether a request gives another amount or value date than a payment has.
+
+    Recurring payments may differ in nothing else. A ledger id stays the same when its date changes.
+    """
+    match message.content:
+        case CustomerTransfer() | BankTransfer() as payment:
+            amount = payment.amount
+        case Initiation(batches=(batch,)) if batch.orders:
+            amount = batch.orders[0].amount
+        case _:
+            return False
+    if original.amount not in (None, amount):
+        return True
+    is_identified = get_uetr(message) in list_uetrs(original)
+    return not is_identified and original.settlement_date not in (None, value_date(message))

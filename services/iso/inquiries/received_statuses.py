@@ -183,8 +183,9 @@ class ReceivedStatuses:
         original = asked.original
         is_own_debtor = is_same_bank(original.debtor_agent, self.agent)
         is_foreign = bool(original.ids.uetr) if is_own_debtor is None else not is_own_debtor
-        is_return = list_requested_types(original) == ("pacs.004",)
-        return is_foreign and not is_return and bool(is_same_bank(creditor_agent, self.agent))
+        # This bank's return has the same ids and agents, so only the message name tells them apart.
+        is_transfer = (original.message_name or "").startswith(("pacs.008", "pacs.009"))
+        return is_foreign and is_transfer and bool(is_same_bank(creditor_agent, self.agent))
 
 
 def _list_ledger_ids(asked: AskedPayment) -> set[bytes]:

@@ -65,6 +65,12 @@ async def test_incoming_payment_never_answers_for_an_outgoing_one_with_its_ids(b
     assert (await request_status(birch, outgoing, forwarded)).status == "RJCT"
 
 
+async def test_request_about_a_lost_return_does_not_get_the_status_of_its_payment(banks):
+    payment = await receive_payment(banks, "T-1")
+    request = re.sub("<OrgnlGrpInf>.*</OrgnlGrpInf>", "", OWN_REQUEST).replace(UETR, payment.uetr)
+    assert await request_status(banks[1], request) == DIRECTION_NEEDED
+
+
 async def test_offer_is_found_without_its_acceptance_time(banks):
     await (payment := Payment(banks)).offer()
     request = REQUEST.replace(UETR, payment.uetr)
