@@ -28,7 +28,7 @@ from tallystick.services.iso.messages import instant_terms
 from tallystick.services.iso.messages.message_ids import is_payment_message, list_message_keys
 from tallystick.services.iso.messages.payment_log import log_retry
 from tallystick.services.iso.messages.payment_status import PENDING, Verdict
-from tallystick.services.iso.messages.status_requests import STATUS_REQUEST
+from tallystick.services.iso.messages.status_requests import is_status_request
 from tallystick.services.iso.payment.payment_attempts import (
     PaymentAttempts,
     needs_attempt_assignment,
@@ -141,11 +141,13 @@ class GatewayWorker:
         """Whether requests have brought more messages than the worker keeps up with."""
         return self._ordinary.is_overloaded
 
-    def wake(self, reserved: Sequence[int] = ()) -> None:
-        """Wake the worker because messages in the store are due."""
+    def wake(self, reserved: Sequence[int] = (), lane: Lane[PaymentWithRow] | None = None) -> None:
+        """Wake the worker because messages in the store are due.
+
+        `lane`, or else the ordinary one, searches the store once for each batch of `reserved`.
+        """
         if self._parts.shared_account is not None:
-            self._ordinary.reserved += reserved
-            self._status_requests.reserved += reserved
+            (lane or self._ordinary).reserved.extend(reserved)
         self._poll_after(0.0)
 
     def _poll_after(self, delay_s: float) -> None:
@@ -163,12 +165,14 @@ class GatewayWorker:
         for lane, messages in by_lane.items():
             self._wakeups[lane].set()
             if not lane.add(messages, is_request and lane is self._ordinary):
-                self.wake(list(messages))
+                self.wake(list(messages), lane)
         if result.new and not result.messages:
             self.wake(result.numbers)
+            if result.has_status_requests:
+                self.wake(result.numbers, self._status_requests)
 
     def _choose_lane(self, message: Message) -> Lane[PaymentWithRow]:
-        if message.name.startswith(STATUS_REQUEST):
+        if is_status_request(message):
             return self._status_requests
         is_urgent = self._parts.has_urgent_lane and instant_terms.is_urgent(message)
         return self._urgent if is_urgent else self._ordinary

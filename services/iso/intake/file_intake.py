@@ -47,6 +47,7 @@ from tallystick.services.iso.messages.message_ids import (
     is_payment_message,
     list_message_keys,
 )
+from tallystick.services.iso.messages.status_requests import is_status_request
 from tallystick.services.iso.store import message_store, store_ownership
 from tallystick.services.iso.store.call_batcher import CallBatcher
 from tallystick.services.iso.store.order_files import add_file_summaries, is_summary
@@ -86,6 +87,8 @@ class IntakeResult:
     rejection: FileRejection | None = None
     messages: list[tuple[message_store.MessageRow, Message]] = field(default_factory=list)
     """The new messages of a small file, which this instance may process without reading them."""
+    has_status_requests: bool = False
+    """Whether a file that was read in chunks contains a pacs.028."""
 
 
 class Upload(NamedTuple):
@@ -344,6 +347,7 @@ class Intake:
             )
             repeated = _list_duplicate_numbers(resolved)
             result.repeated += repeated[: REPEATED_MAX - len(result.repeated)]
+            result.has_status_requests |= any(map(is_status_request, batch))
             total += count
         return total
 

@@ -13,6 +13,11 @@ _TEMPLATE: Final = (
 )
 
 
+def is_status_request(message: Message) -> bool:
+    """Return whether a message is a pacs.028 of any version."""
+    return message.name.startswith(STATUS_REQUEST)
+
+
 def build_status_request(uetr: str, now: datetime) -> Message:
     """Return a status request for a valid UETR. `now` is in UTC."""
     (message,) = read([_TEMPLATE.format(now=now, uetr=uetr).encode()])

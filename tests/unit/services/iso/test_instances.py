@@ -93,6 +93,15 @@ async def test_urgent_messages_are_claimed_and_taken_over_in_their_own_lane(inst
     assert await claim(second, True) == ["pacs.008", "pacs.002"]
 
 
+async def test_status_lane_searches_only_the_requests_that_have_work_for_it(instances):
+    first, lane = instances[0], instances[0].worker._status_requests
+    first.worker.accept(await first.intake.ingest_file([PAYMENTS[0].encode()], is_request=True))
+    assert lane.reserved == []
+    text = f"<All>{sample_document('pacs.028.001.03')}{''.join(PAYMENTS[1:])}</All>"
+    first.worker.accept(await first.intake.ingest_file([text.encode()], is_request=True))
+    assert [row.name[:8] for row in await first.worker._select_batch(lane)] == ["pacs.028"]
+
+
 async def test_racing_instances_store_pay_and_answer_each_message_once(instances):
     requests = [
         item.intake.ingest_request(text.encode()) for text in PAYMENTS for item in instances
