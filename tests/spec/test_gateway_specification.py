@@ -5,12 +5,19 @@ from itertools import product
 
 import pytest
 
+from tallystick.network.iso20022.xml_element import Amount
 from tallystick.services.iso.messages import message_ids
 from tallystick.services.iso.status import claims, comparison, next_step
-from tallystick.services.iso.status.comparison import Confirmation, Rival
-from tallystick.services.iso.status.lookups import Remembered, Unavailable, Unused
-from tallystick.services.iso.status.next_step import Answer
-from tests.spec.gateway_spec import GatewayModel, Order, Scenario
+from tallystick.services.iso.status.comparison import Confirmation, Evidence, Rival
+from tallystick.services.iso.status.lookups import (
+    PaymentUse,
+    Remembered,
+    Settlement,
+    Unavailable,
+    Unused,
+)
+from tallystick.services.iso.status.next_step import Answer, Facts, Holder
+from tests.spec.gateway_spec import PAYEE, GatewayModel, Order, Scenario
 from tests.spec.search import search
 
 WITH_UETR, WITHOUT_UETR = Order(), Order(has_uetr=False)
@@ -68,6 +75,23 @@ def test_every_payment_is_paid_at_most_once_and_ends_with_a_true_status(
     pair, payment_id, proof, faults
 ):
     assert find_failure(pair, payment_id, proof, faults) == ("", None)
+
+
+@pytest.mark.parametrize(
+    ("holder", "status"),
+    [(Holder.SELF, "ACSC"), (Holder.ANSWERED, "PDNG"), (Holder.UNSIGNED, "PDNG")],
+)
+def test_amount_and_payee_of_a_manual_payment_settle_only_one_message(holder, status):
+    amount = Amount("EUR", 1_00)
+    evidence = Evidence(
+        PaymentUse(Settlement(1, ""), PAYEE, amount),
+        rival=None if holder is Holder.SELF else Rival.STORED,
+        amount=amount,
+        payee=PAYEE,
+        paid_fingerprint=b"",
+        confirmation=Confirmation.IMPOSSIBLE,
+    )
+    assert next_step.decide_next_step(Facts(evidence, holder=holder)).verdict.status == status
 
 
 def distort_evidence(patch, condition, **changes):

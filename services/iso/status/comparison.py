@@ -224,7 +224,8 @@ def _compare_with_settlement(
         return different
     if evidence.confirmation is not Confirmation.IMPOSSIBLE:  # 0.4.0 also refuses a true resend
         return Comparison(Match.UNPROVEN, _UNCONFIRMED)
-    if evidence.paid_fingerprint == b"":  # made without a message, as by `tallystick pay --uetr`
+    # A payment without a message, as by `tallystick pay --uetr`, stands only for the id's holder.
+    if evidence.paid_fingerprint == b"" and evidence.rival is None:
         return same
     return Comparison(Match.UNPROVEN, _UNVERIFIABLE)
 

@@ -191,7 +191,7 @@ def _decide_without_id(facts: Facts) -> Step:
     may_take_id = facts.is_later_attempt or get_id_status(lookup).has_missed_date
     if facts.holder is Holder.NONE and may_take_id:
         return Action.TAKE_ID
-    if facts.holder is Holder.UNSIGNED and _is_proven_by_content(facts.evidence):
+    if facts.holder is Holder.UNSIGNED and comparison.match is Match.SAME:
         return Action.TAKE_ID  # the holder has taken the id of a paid message since a restore
     if is_settled_payment(lookup) and comparison.match is not Match.SAME:
         return Answer(comparison.verdict)  # the holder may never get a final status
@@ -203,9 +203,3 @@ def _decide_without_id(facts: Facts) -> Step:
         return Answer(facts.standing)
     # If the message owns its TxId, the holder was no copy of a payment with another id.
     return Refuse(_NEITHER_PAID if facts.standing is Standing.OWNER else comparison.verdict)
-
-
-def _is_proven_by_content(evidence: Evidence) -> bool:
-    """Return whether more than its amount and payee show that a message was paid."""
-    strict = replace(evidence, paid_fingerprint=evidence.paid_fingerprint or None)
-    return compare_message(strict).match is Match.SAME
