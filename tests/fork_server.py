@@ -39,11 +39,11 @@ PRELOADED_MODULES = (
 )
 """None of these starts a thread. A command's own modules are imported when it is first used."""
 LAZY_MODULES = {
-    "bank check": "cli.bank.checks",
-    "bank run": "cli.bank.runner",
+    "bank check": "deploy.bank.checks",
+    "bank run": "deploy.bank.foreground",
     "bank setup": "cli.bank.setup_command",
     "fraud run": "services.fraud.service",
-    "network init": "cli.bootstrap.network_init",
+    "network init": "deploy.local_network.network_folder",
 }
 """The costly modules that a command imports only while it runs."""
 BANK_SERVICES = ("books", "fraud", "iso")

@@ -3,7 +3,7 @@ node.
 
 Applications import from `tallystick`. To read the code, start with `core` (pure transaction
 building and outcomes) and `errors`, then `keys`, `transport`, `verification`, `submission`,
-`client`, `blocking` and `cli`.
+`client` and `blocking`.
 
 The wallet does not import nodes, consensus or contracts. It shares only protocol formats, proofs
 and file utilities with them.

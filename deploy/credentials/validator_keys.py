@@ -1,7 +1,7 @@
 """Generates the keys and an empty double-sign guard for a new validator.
 
 The node's configuration is created by the callers, such as
-`cli.bootstrap.network_init` and `cli.bootstrap.spare_node`.
+`deploy.local_network.network_init` and `deploy.validator.spare_node`.
 """
 
 from collections.abc import Callable

@@ -1,7 +1,7 @@
 """Checks one node: the result of `tallystick node check`, file ownership, ports and certificate
 expiry.
 
-The startup checks themselves are in `cli.node.config_check`.
+The startup checks themselves are in `node.config_check`.
 """
 
 import os

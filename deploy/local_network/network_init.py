@@ -1,7 +1,7 @@
 """Creates a complete test network in one directory: genesis document, node keys, configurations,
 wallets and tokens.
 
-In a production network each party generates its own keys (`cli.founding`). This
+In a production network each party generates its own keys (`deploy.founding`). This
 module chooses names, ids, ports and default limits. The command line is in
 `cli.bootstrap.commands`, and the settings are defined in `node.config`.
 """

@@ -1,7 +1,7 @@
 """Creates a new node's configuration, keys and directories from an invitation.
 
 This module defines the default file layout and the initial configuration. The systemd unit is
-created by `cli.systemd`, and the governor admits a validator with the `wallet` commands.
+created by `deploy.systemd`, and the governor admits a validator with the `wallet` commands.
 """
 
 import json

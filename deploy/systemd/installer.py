@@ -1,7 +1,7 @@
 """Installs a service on a machine: creates its user, sets file ownership and writes its unit.
 
 Installation is idempotent. System files are written under `root`, which differs from `/` when
-building an image. The unit's content comes from `cli.systemd.unit_files`.
+building an image. The unit's content comes from `deploy.systemd.unit_files`.
 """
 
 import os

@@ -1,6 +1,6 @@
 """Derives what each service needs from its configuration: files, ports, memory and a user.
 
-`cli.systemd.unit_files` turns these requirements into systemd units.
+`deploy.systemd.unit_files` turns these requirements into systemd units.
 """
 
 import os

@@ -2,7 +2,7 @@
 
 This module escapes user-supplied values and relaxes sandbox restrictions where a service needs it.
 The common restrictions are in `templates/tallystick.service`. Service definitions come from
-`cli.systemd.service_requirements`, and `cli.systemd.installer` installs the unit.
+`deploy.systemd.service_requirements`, and `deploy.systemd.installer` installs the unit.
 """
 
 import re

@@ -117,7 +117,9 @@ def pay(machine) -> None:
 
 
 def test_join_guide_creates_a_voting_service_and_its_backup(machine) -> None:
-    output = machine.run(f"/opt/tallystick/bin/python {CLONE}/tests/e2e/first_member.py {CLONE}")
+    output = machine.run(
+        f"/opt/tallystick/bin/python {CLONE}/tests/e2e/deployment/first_member.py {CLONE}"
+    )
     assert "new bank: backup" in json.loads(output.splitlines()[-1])
 
 
