@@ -18,6 +18,8 @@ from tallystick.services.iso.store.interbank_store import Row, State
 _CONFLICTING_MESSAGE: Final = "a different message was already accepted for this payment"
 _ALREADY_PAID: Final = "this payment has already been made"
 """Starts a rejection whose values may only confirm the message of an existing payment."""
+_NOT_PAID: Final = f"{_CONFLICTING_MESSAGE}; it has not been paid"
+"""Release 0.5.0 sends the first part alone, even if the other message was paid."""
 _HEADER: Final = re.compile(r"<GrpHdr><MsgId>([^<]*)</MsgId><CreDtTm>([^<]*)</CreDtTm>")
 _DATE: Final = re.compile(r"(?<=<IntrBkSttlmDt>)[^<]*")
 _TEXT: Final = 'the accepted copy has CreDtTm "{1}", IntrBkSttlmDt "{2}" and MsgId "{0}"'
@@ -54,7 +56,7 @@ def extract_copy_fields(document: bytes) -> CopyFields:
 class Conflict(NamedTuple):
     """What the payee's bank says about the other message that it has for a payment id."""
 
-    is_paid: bool
+    may_be_paid: bool
     fields: CopyFields | None
     """The values of that message, if it differs in nothing else."""
 
@@ -65,7 +67,8 @@ def parse_conflict(text: str) -> Conflict | None:
         return None
     match = _TEXT_PATTERN.search(text)
     fields = CopyFields(**match.groupdict()) if match else None
-    return Conflict(text.startswith(_ALREADY_PAID), fields)
+    may_be_paid = text.startswith(_ALREADY_PAID) if fields else text != _NOT_PAID
+    return Conflict(may_be_paid, fields)
 
 
 def is_same_message(first: AnnouncedPayment | Notice, second: AnnouncedPayment | Notice) -> bool:
@@ -79,10 +82,12 @@ def describe_conflict(
     row: Row, first: AnnouncedPayment | Notice | None, second: AnnouncedPayment | Notice
 ) -> str:
     """Explain a conflict, with what the sender needs to rebuild the first copy."""
-    is_paid = isinstance(second, AnnouncedPayment) and row.state is not State.PENDING
-    text = _ALREADY_PAID if is_paid else _CONFLICTING_MESSAGE
+    if isinstance(second, Notice):
+        return _CONFLICTING_MESSAGE
+    is_paid = row.state is not State.PENDING
     if isinstance(first, AnnouncedPayment):
         fields = extract_copy_fields(first.document)
         if is_same_message(first, structs.replace(second, document=fields.apply(second.document))):
+            text = _ALREADY_PAID if is_paid else _CONFLICTING_MESSAGE
             return f"{text}; {fields.describe()}"
-    return text
+    return _ALREADY_PAID if is_paid else _NOT_PAID

@@ -441,7 +441,7 @@ def _rebuild_first_copy(
     conflict = _get_conflict(result)
     if conflict is None or (fields := conflict.fields) is None:
         return None
-    if conflict.is_paid and not payment.is_on_ledger:
+    if conflict.may_be_paid and not payment.is_on_ledger:
         return None
     announced = _to_announced_payment(payment)
     own_date = extract_copy_fields(announced.document).date

@@ -487,7 +487,7 @@ class PaymentProcessor:
         """Return the obstacle to a payment whose message was not delivered to the payee's bank."""
         if failure.code == DUPLICATE_UETR:
             conflict = parse_conflict(failure.message)
-            return PeerConflict(conflict is None or conflict.is_paid, failure.message)
+            return PeerConflict(conflict is None or conflict.may_be_paid, failure.message)
         if failure.is_final:
             return gateway_rejection_status(failure.code, failure.message)
         if self._submitter.is_overdue(row):

@@ -121,7 +121,8 @@ async def test_duplicate_message_gets_same_root_and_modified_message_is_refused(
         )
         (failure,) = await alder.sender.hand_over(BIRCH, [changed])
         assert failure == DeliveryFailure(
-            "AM05", "a different message was already accepted for this payment"
+            "AM05",
+            "a different message was already accepted for this payment; it has not been paid",
         )
         assert (
             await alder.sender.hand_over(BIRCH, [make_outbound_payment(fake_ledger, payer, payee)])
