@@ -2,7 +2,6 @@
 
 import os
 import subprocess
-import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -10,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from tallystick.common.atomic_files import write_output
+from tallystick.common.child_processes import tallystick_command
 from tallystick.common.errors import OperationalError
 from tallystick.node.composition import create_peer_connections
 from tallystick.node.config import NodeConfig, load_config
@@ -96,7 +96,7 @@ def start_node(config: Path, *, from_snapshot: bool) -> NodeProcess:
     """Start the node, with `node.log` and `node.pid` next to `config`."""
     settings = load_config(config)
     group = "node" if settings.role == "member" else "observer"
-    command = [sys.executable, "-m", "tallystick", group, "run", "--config", str(config)]
+    command = tallystick_command(group, "run", "--config", str(config))
     log = config.with_name("node.log")
     with log.open("ab") as output:
         process = subprocess.Popen(  # noqa: S603  # our own command, without a shell

@@ -3,10 +3,13 @@
 import os
 import subprocess
 from concurrent.futures import ProcessPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.common.child_processes import spawn_context, tallystick_command
+from tallystick.deploy.founding import node_process
 
 
 @pytest.fixture
@@ -22,6 +25,15 @@ def marker(tmp_path, monkeypatch):
 def test_tallystick_command_ignores_current_folder(marker):
     subprocess.run(tallystick_command("--version"), capture_output=True, check=True)
     assert not marker.exists()
+
+
+def test_launched_node_ignores_its_folder(marker, monkeypatch):
+    monkeypatch.setattr(node_process, "load_config", lambda _: SimpleNamespace(role="member"))
+    monkeypatch.setenv("PYTHONSAFEPATH", "")  # a changed environment bypasses the fork server
+    node = node_process.start_node(marker.with_name("missing.toml"), from_snapshot=False)
+    node.process.wait(TIMEOUT_S)
+    assert not marker.exists()
+    assert "missing.toml" in node.log.read_text()
 
 
 def test_spawned_worker_ignores_current_folder(marker):
