@@ -51,6 +51,17 @@ async def collect_latest_readiness(
     return await asyncio.gather(*(wallet.collect_readiness(level, signatures) for level in levels))
 
 
+def find_approvable_level(
+    current_level: int, latest_level: int, signatures: Sequence[ReadyAnswer]
+) -> int:
+    """Return the next level, or the last of the consecutive later ones that `signatures` cover."""
+    signed_levels = {signature.level for signature in signatures}
+    target = current_level + 1
+    while target < latest_level and target + 1 in signed_levels:
+        target += 1
+    return target
+
+
 async def build_upgrade_approvals(
     wallet: Wallet, levels: Sequence[Readiness], id_: str
 ) -> list[Approval]:

@@ -20,8 +20,8 @@ from tallystick.cli.change.replay import (
 )
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.level.outdated_clients import warn_of_outdated_clients
-from tallystick.cli.level.upgrade import report_next_steps, send_approved_upgrades
-from tallystick.cli.level.upgrade_approvals import encode_approvals, read_approvals, show_upgrades
+from tallystick.cli.level.upgrade import report_next_steps, send_approved_upgrades, show_upgrades
+from tallystick.cli.level.upgrade_approvals import encode_approvals, read_approvals
 from tallystick.cli.wallet_support.instruction_output import format_leg
 from tallystick.cli.wallet_support.options import (
     DEFAULT_NETWORK_FILE,

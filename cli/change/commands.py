@@ -6,13 +6,14 @@ The file format is defined in docs/guides/aml-controls.md and `wallet.core.chang
 """
 
 import sys
-from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from tallystick.cli.change.handover import apply_handover, plan_handover
+from tallystick.cli.change.change_checks import check_signer, find_holders_with_other_keys
+from tallystick.cli.change.handover import Handover, apply_handover, plan_handover
 from tallystick.cli.change.replay import (
     DEFAULT_REPLAY_DAYS,
     Days,
@@ -23,14 +24,11 @@ from tallystick.cli.wallet_support.outcome_output import show_rejection_cause
 from tallystick.cli.wallet_support.output import EXIT_REJECTED, show_json
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.submission import Sending
-from tallystick.network.proofs.governance_records import COMPLIANCE, GOVERNOR
-from tallystick.network.wire import transactions as kinds
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet._api.governance import PlannedChange
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.core.outcomes import Outcome, Rejected
-from tallystick.wallet.errors import BadFile, Denied, WalletError
+from tallystick.wallet.errors import BadFile, NotSent
 
 
 def change(
@@ -80,39 +78,60 @@ def change(
             raise typer.Exit
         if needs_approvals:  # signing writes the approval file
             return await wallet.send(wallet.sign(plan.transaction))
-        await _check_signer(wallet, plan)
+        await check_signer(wallet, plan)
         if not yes:
             confirm_signing()
         if handover is not None:
-            return await apply_handover(
+            return await _hand_over(
                 wallet, handover, may_prompt=not yes, timeout_s=sender.timeout_s
             )
         outcome = await wallet.apply_change(plan, timeout_s=sender.timeout_s)
         if isinstance(outcome, Rejected):
-            await _report_other_keys(wallet, file, plan, outcome, sender.json)
+            holders = await find_holders_with_other_keys(wallet, file, plan, outcome)
+            if holders:
+                _report_other_keys(wallet, " or ".join(holders), outcome, sender.json)
         return outcome
 
     sender.send(apply_change)
 
 
-async def _report_other_keys(
-    wallet: Wallet, file: Path, plan: PlannedChange, outcome: Rejected, json: bool
-) -> None:
-    """End the command if only the keys that the file names can have caused a rejection.
+async def _hand_over(
+    wallet: Wallet, handover: Handover, *, may_prompt: bool, timeout_s: float | None
+) -> Outcome:
+    outcome = await apply_handover(
+        wallet,
+        handover,
+        confirm_keys=partial(_confirm_keys, handover, may_prompt),
+        warn=lambda message: typer.echo(f"Warning: {message}", err=True),
+        timeout_s=timeout_s,
+    )
+    if outcome is None:
+        SENT_RECORD.references.clear()  # both steps are final, and the change itself was not sent
+        raise NotSent(
+            RejectReason.STALE,
+            f"the keys of account {handover.holder.hex()} were not confirmed; it was not made "
+            "the governor",
+            hint="Its bank may have replaced them to take the role. Have their holders check.",
+        )
+    return outcome
 
-    The ledger reports them as STALE, like a value that was modified. No value was modified if
-    planning the file again gives the same change.
-    """
-    roles = [role for role in plan.transaction.roles if role.holder != kinds.NO_ACCOUNT]
-    names_all_keys = roles and all(role.role in plan.roles_with_keys for role in roles)
-    if outcome.reason is not RejectReason.STALE or outcome.rejected_before or not names_all_keys:
-        return
-    current_items = None
-    with suppress(WalletError):
-        current_items = _list_items((await wallet.plan_change(file)).transaction)
-    if current_items != _list_items(plan.transaction):
-        return
-    holders = " or ".join(dict.fromkeys(role.holder.hex() for role in roles))
+
+def _confirm_keys(handover: Handover, may_prompt: bool) -> bool:
+    if not (may_prompt and sys.stdin.isatty()):
+        typer.echo("Warning: the keys of the new governor were not checked.", err=True)
+        return True
+    question = (
+        "The keys are now locked. Ask their holders to run `tallystick account show "
+        f"{handover.holder.hex()}`. Does it show only their keys and threshold?"
+    )
+    try:
+        return typer.confirm(question, err=True)
+    except typer.Abort:
+        return False
+
+
+def _report_other_keys(wallet: Wallet, holders: str, outcome: Rejected, json: bool) -> None:
+    """End the command with a rejection that the keys in the change file have caused."""
     SENT_RECORD.finish(EXIT_REJECTED)
     show_rejection_cause(
         outcome,
@@ -123,58 +142,6 @@ async def _report_other_keys(
         hint="Ask its holder to check them with `tallystick account show`. Correct the file only "
         "if they recognize every key, because their bank may have replaced the keys.",
     )
-
-
-def _list_items(change: kinds.Change | kinds.ChangePolicy) -> list[object]:
-    limit_sets = change.limit_sets if isinstance(change, kinds.ChangePolicy) else ()
-    return [*change.limits, *change.tiers, *change.assets, *change.roles, *limit_sets]
-
-
-def _build_foreign_signer_error(
-    wallet: Wallet, change: kinds.Change | kinds.ChangePolicy
-) -> BadFile:
-    """Return the error for a change whose signing account the access token cannot read."""
-    account = change.account.hex()
-    if change.account == wallet.own_account:
-        return BadFile(
-            f"your access token cannot act for account {account}; nothing was signed",
-            hint="Use a token of that account's bank.",
-        )
-    needs_governor = change.roles or change.assets or not _list_items(change)
-    role = GOVERNOR if needs_governor else COMPLIANCE
-    default_holder = "the founding governor" if needs_governor else "the governor"
-    return BadFile(
-        f"this change needs the role {role}, which account {account} holds, and you are not "
-        "acting as that account; nothing was signed",
-        hint="Ask the holder to make the change, or use --approvals FILE to collect their "
-        f"signature. `tallystick record show role/{role}` shows the holder; if the role is "
-        f"unassigned, {default_holder} holds it.",
-    )
-
-
-async def _check_signer(wallet: Wallet, plan: PlannedChange) -> None:
-    """Raise `BadFile` unless the wallet's key alone can sign for the account that holds the
-    required role.
-    """
-    try:
-        holder = await wallet.balance(plan.transaction.account)
-    except Denied as error:
-        if error.reason is not RejectReason.FOREIGN_ACCOUNT:
-            raise
-        raise _build_foreign_signer_error(wallet, plan.transaction) from None
-    if holder.threshold > 1:
-        raise BadFile(
-            f"this change must be signed by account {holder.account.hex()}, which requires "
-            f"{holder.threshold} signatures; nothing was signed",
-            hint="Pass --approvals FILE, then have each signer run: tallystick approval sign FILE.",
-        )
-    if wallet.signer is None or wallet.signer.key not in holder.keys:
-        raise BadFile(
-            f"this change must be signed by account {holder.account.hex()}, and your key does "
-            "not belong to it; nothing was signed",
-            hint="Select that account's key with --as or --keystore, or pass --approvals FILE so "
-            "that its owner can sign.",
-        )
 
 
 def confirm_signing() -> None:

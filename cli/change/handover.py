@@ -5,14 +5,12 @@ network role. The governor cannot take its own role back, but it can take back t
 The keys are therefore checked while the account is only the successor.
 """
 
-import sys
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final
 
-import typer
 from msgspec import structs
 
-from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.governance_records import (
     GOVERNOR,
@@ -28,7 +26,7 @@ from tallystick.network.wire.transactions import ChangePolicy, NewRole
 from tallystick.wallet._api.governance import PlannedChange
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome, Settled
-from tallystick.wallet.errors import Denied, NotSent
+from tallystick.wallet.errors import Denied
 from tallystick.wallet.reads.node_reader import Balance
 
 LEVEL: Final = 7
@@ -97,51 +95,41 @@ async def plan_handover(wallet: Wallet, plan: PlannedChange) -> Handover | None:
 
 
 async def apply_handover(
-    wallet: Wallet, handover: Handover, *, may_prompt: bool, timeout_s: float | None
-) -> Outcome:
+    wallet: Wallet,
+    handover: Handover,
+    *,
+    confirm_keys: Callable[[], bool],
+    warn: Callable[[str], None],
+    timeout_s: float | None,
+) -> Outcome | None:
     """Name the successor, check its keys, and send the change. Return the last step's outcome.
 
-    The earlier successor gets its role back, whether or not the handover succeeds. Raises `NotSent`
-    if the keys have changed or the user does not confirm them.
+    The earlier successor gets its role back, whether or not the handover succeeds. `confirm_keys`
+    decides if the token cannot read the keys. If they have changed or are not confirmed, the change
+    is not sent and the result is None.
     """
     naming = await _name_successor(wallet, handover.holder, NEVER_DAYS, timeout_s)
     if not isinstance(naming, Settled):
         return naming
-    if not await _are_keys_confirmed(wallet, handover, naming.receipt.outcome.height, may_prompt):
-        await _restore_successor(wallet, handover, timeout_s)
-        SENT_RECORD.references.clear()  # both steps are final, and the change itself was not sent
-        raise NotSent(
-            RejectReason.STALE,
-            f"the keys of account {handover.holder.hex()} were not confirmed; it was not made "
-            "the governor",
-            hint="Its bank may have replaced them to take the role. Have their holders check.",
-        )
+    if not await _are_keys_confirmed(wallet, handover, naming.receipt.outcome.height, confirm_keys):
+        await _restore_successor(wallet, handover, warn, timeout_s)
+        return None
     final_plan = _with_final_successor(handover, await _fetch_successor(wallet))
     outcome = await wallet.apply_change(final_plan, timeout_s=timeout_s)
     if not isinstance(outcome, Settled):
-        await _restore_successor(wallet, handover, timeout_s)
+        await _restore_successor(wallet, handover, warn, timeout_s)
     return outcome
 
 
 async def _are_keys_confirmed(
-    wallet: Wallet, handover: Handover, locked_height: int, may_prompt: bool
+    wallet: Wallet, handover: Handover, locked_height: int, confirm_keys: Callable[[], bool]
 ) -> bool:
     if (planned := handover.account) is not None:
         locked = await wallet.balance(handover.holder, confirmed=True)
         if locked.height < locked_height:  # the host's node could serve a proof of the old keys
             return False
         return (locked.keys, locked.threshold) == (planned.keys, planned.threshold)
-    if not (may_prompt and sys.stdin.isatty()):
-        typer.echo("Warning: the keys of the new governor were not checked.", err=True)
-        return True
-    question = (
-        "The keys are now locked. Ask their holders to run `tallystick account show "
-        f"{handover.holder.hex()}`. Does it show only their keys and threshold?"
-    )
-    try:
-        return typer.confirm(question, err=True)
-    except typer.Abort:
-        return False
+    return confirm_keys()
 
 
 def _with_final_successor(handover: Handover, current: RoleRecord | None) -> PlannedChange:
@@ -156,14 +144,15 @@ def _with_final_successor(handover: Handover, current: RoleRecord | None) -> Pla
     return replace(handover.plan, transaction=structs.replace(change, roles=sorted_roles))
 
 
-async def _restore_successor(wallet: Wallet, handover: Handover, timeout_s: float | None) -> None:
+async def _restore_successor(
+    wallet: Wallet, handover: Handover, warn: Callable[[str], None], timeout_s: float | None
+) -> None:
     """Name the earlier successor again, or else the governor, because the role cannot be vacant."""
     holder, days = handover.plan.transaction.account, NEVER_DAYS
     if (earlier := handover.successor) is not None:
         holder, days = earlier.holder, min(max(1, earlier.after_ms // DAY_MS), NEVER_DAYS)
     if not isinstance(await _name_successor(wallet, holder, days, timeout_s), Settled):
-        warning = f"Warning: {handover.holder.hex()} is still the successor. Name another one."
-        typer.echo(warning, err=True)
+        warn(f"{handover.holder.hex()} is still the successor. Name another one.")
 
 
 async def _name_successor(

@@ -1,7 +1,6 @@
 """Sends protocol upgrades and prints their outcomes, for any number of levels.
 
-`commands` defines the options, and `upgrade_approvals` the file that a governor with several keys
-signs.
+`commands` defines the options, and `wallet.governance` builds the upgrades and their files.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -15,6 +14,7 @@ from tallystick.cli.level.outdated_clients import (
     warn_of_outdated_clients,
 )
 from tallystick.cli.level.upgrade_approvals import encode_approvals, get_target_level
+from tallystick.cli.level.upgrade_submission import submit_upgrade
 from tallystick.cli.wallet_support.approval_option import report_approval_file
 from tallystick.cli.wallet_support.outcome_output import (
     build_outcome_document,
@@ -26,33 +26,30 @@ from tallystick.cli.wallet_support.output import (
     EXIT_REJECTED,
     exit_with_error,
     show_json,
+    show_pairs,
 )
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.submission import Sender
 from tallystick.common.atomic_files import write_output
-from tallystick.network.wire.eip712 import Digester
-from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet._api.governance import CONTROLS_LEVEL
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core import approvals
 from tallystick.wallet.core.approvals import Approval, build_signed_transaction
-from tallystick.wallet.core.outcomes import Outcome, is_final
-from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.core.display_text import format_timestamp
+from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.upgrade_readiness import (
     REPLACE_SEED_COMMAND,
     SEEDS_LEVEL,
     Readiness,
     ReadyAnswer,
 )
-from tallystick.wallet.errors import BadFile, NotAccepted, WalletError
+from tallystick.wallet.errors import BadFile, WalletError
 from tallystick.wallet.protocol_upgrade import (
     ValidatorsNotReady,
-    build_not_ready_error,
     build_upgrade_approvals,
     collect_latest_readiness,
     derive_upgrade_id,
     fetch_level_range,
-    get_validator_names,
+    find_approvable_level,
 )
 from tallystick.wallet.reads.protocol_level import wait_for_lagging_nodes
 
@@ -64,20 +61,12 @@ async def send_upgrade(
     id_: str,
     timeout_s: float | None,
 ) -> Outcome:
-    """Collect readiness signatures for `level`, send the upgrade and return its outcome."""
-    readiness = await wallet.collect_readiness(level, signatures)
-    if not readiness.enough:
-        raise build_not_ready_error(readiness, get_validator_names(wallet))
-    pending_file = PendingUpgradeFile(level, wallet.digester)
-    try:
-        outcome = await wallet.raise_level(
-            readiness, id=id_, timeout_s=timeout_s, keep=pending_file.write
-        )
-    except NotAccepted:
-        pending_file.delete()
-        raise
-    if is_final(outcome):
-        pending_file.delete()
+    """Send the upgrade to `level`, print the next steps if it settles, and return its outcome."""
+
+    def warn(message: str) -> None:
+        typer.secho(f"warning: {message}", fg="yellow", err=True)
+
+    outcome = await submit_upgrade(wallet, level, signatures, id_, timeout_s, warn)
     if outcome:
         await report_next_steps(wallet, level)
     return outcome
@@ -117,10 +106,7 @@ async def upgrade_to_latest(
     if current_level < latest_level:
         await warn_of_outdated_clients(wallet, latest_level)
     if current_level < latest_level and sender.wallet_options.approvals is not None:
-        signed_levels = {signature.level for signature in signatures}
-        target = current_level + 1
-        while target < latest_level and target + 1 in signed_levels:
-            target += 1
+        target = find_approvable_level(current_level, latest_level, signatures)
         next_step = "; run this command again after it has settled" if target < latest_level else ""
         message = f"preparing the upgrade to level {target} of {latest_level}{next_step}"
         typer.echo(message, err=True)
@@ -176,6 +162,34 @@ async def send_approved_upgrades(
     return exit_code
 
 
+def show_upgrades(series: Sequence[Approval], json: bool) -> None:
+    """Print the levels in an approval file, its deadline and its signers."""
+    first_approval = series[0]
+    levels = [get_target_level(approval) for approval in series]
+    until_ms = min(approval.transaction.valid_until_ms for approval in series)
+    signers = [key.hex() for key, _ in first_approval.signatures]
+    if json:
+        show_json(
+            {
+                "levels": levels,
+                "valid_until_ms": until_ms,
+                "threshold": first_approval.threshold,
+                "keys": [key.hex() for key in first_approval.keys],
+                "signed_by": signers,
+                "missing": first_approval.missing,
+            }
+        )
+        return
+    show_pairs(
+        {
+            "upgrade": f"protocol level {levels[0] - 1} to {levels[-1]}; this cannot be undone",
+            "valid until": format_timestamp(until_ms),
+            "signatures": f"{len(signers)} of {first_approval.threshold}",
+            "signed by": ", ".join(signers),
+        }
+    )
+
+
 async def _send_upgrades_in_order(
     wallet: Wallet,
     current_level: int,
@@ -219,36 +233,3 @@ async def _write_upgrade_approvals(
         exit_with_error(error, sender.json, EXIT_REJECTED)
     write_output(file, encode_approvals(upgrades), private=True, replace=False)
     report_approval_file(file, upgrades[0], sender.json)
-
-
-class PendingUpgradeFile:
-    """A file that holds the signed upgrade transaction until its outcome is known.
-
-    A validator that is downgraded to an older release may delete the transaction while still being
-    bound to its block. The operator must then resubmit it from this file.
-    """
-
-    def __init__(self, level: int, digester: Digester) -> None:
-        self._level, self._digester = level, digester
-        self._file: Path | None = None
-
-    def write(self, signed: Signed) -> None:
-        """Save the signed upgrade under a unique file name. On failure, print a warning and let the
-        upgrade proceed.
-        """
-        file = Path(f"raise-{self._level}-{signed.reference.body_id.hex()[:8]}.json")
-        approval = approvals.approval_from_signed(decode(signed.raw), self._digester)
-        content = approvals.to_bytes(approval)
-        try:
-            write_output(file, content, private=True)
-        except OSError as error:
-            typer.secho(
-                f"warning: could not save the signed upgrade: {error}", fg="yellow", err=True
-            )
-        else:
-            self._file = file
-
-    def delete(self) -> None:
-        """Delete the file. Call this once the outcome is known."""
-        if self._file is not None:
-            self._file.unlink(missing_ok=True)

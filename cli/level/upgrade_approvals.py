@@ -10,12 +10,10 @@ from typing import Final
 
 import msgspec
 
-from tallystick.cli.wallet_support.output import show_json, show_pairs
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.transactions import RaiseLevel
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.approvals import Approval
-from tallystick.wallet.core.display_text import format_timestamp
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.tabular.text_encoding import to_utf8
 from tallystick.wallet.transport.network_file import read_size_limited_file
@@ -54,34 +52,6 @@ def get_target_level(approval: Approval) -> int:
     if not isinstance(approval.transaction, RaiseLevel):
         raise BadFile("an approval file with several transactions may hold only protocol upgrades")
     return approval.transaction.level
-
-
-def show_upgrades(series: Sequence[Approval], json: bool) -> None:
-    """Print the levels in an approval file, its deadline and its signers."""
-    first_approval = series[0]
-    levels = [get_target_level(approval) for approval in series]
-    until_ms = min(approval.transaction.valid_until_ms for approval in series)
-    signers = [key.hex() for key, _ in first_approval.signatures]
-    if json:
-        show_json(
-            {
-                "levels": levels,
-                "valid_until_ms": until_ms,
-                "threshold": first_approval.threshold,
-                "keys": [key.hex() for key in first_approval.keys],
-                "signed_by": signers,
-                "missing": first_approval.missing,
-            }
-        )
-        return
-    show_pairs(
-        {
-            "upgrade": f"protocol level {levels[0] - 1} to {levels[-1]}; this cannot be undone",
-            "valid until": format_timestamp(until_ms),
-            "signatures": f"{len(signers)} of {first_approval.threshold}",
-            "signed by": ", ".join(signers),
-        }
-    )
 
 
 def _get_signing_state(approval: Approval) -> tuple[object, ...]:

@@ -1,1 +1,1 @@
-"""Implements `tallystick pay --file`: validation, journal, submission and results."""
+"""The steps, prompts and output of `tallystick pay --file`. See also `wallet.payment_files`."""

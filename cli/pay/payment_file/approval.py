@@ -14,10 +14,13 @@ from itertools import product
 
 import typer
 
-from tallystick.cli.pay.payment_file.lines import build_holdable_payment, build_transfer
+from tallystick.cli.pay.payment_file.lines import (
+    PaymentResult,
+    build_holdable_payment,
+    build_transfer,
+)
 from tallystick.cli.pay.payment_file.network_lookup import sample_former_ids
 from tallystick.cli.pay.payment_file.options import FileJob
-from tallystick.cli.pay.payment_file.results import PaymentResult
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet

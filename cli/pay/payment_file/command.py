@@ -23,6 +23,7 @@ from tallystick.cli.pay.payment_file.dry_run import find_payer_without_key, show
 from tallystick.cli.pay.payment_file.duplicate_detection import register_journal
 from tallystick.cli.pay.payment_file.journal import Journal
 from tallystick.cli.pay.payment_file.lines import (
+    PaymentResult,
     build_holdable_payment,
     build_transfer,
     line_key,
@@ -31,7 +32,6 @@ from tallystick.cli.pay.payment_file.loader import PaymentFileLoader, add_line_e
 from tallystick.cli.pay.payment_file.options import FileJob
 from tallystick.cli.pay.payment_file.results import (
     SHOWN_MAX,
-    PaymentResult,
     build_result_row,
     get_remembered_outcome,
     show_summary,

@@ -9,10 +9,10 @@ from typing import Any
 
 import typer
 
+from tallystick.cli.pay.payment_file.lines import PaymentResult
 from tallystick.cli.pay.payment_file.payee_lookup import Directory
 from tallystick.cli.pay.payment_file.results import (
     SHOWN_MAX,
-    PaymentResult,
     build_payment_row,
     get_remembered_outcome,
 )

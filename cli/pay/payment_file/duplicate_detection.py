@@ -15,13 +15,13 @@ from typing import Final
 
 from tallystick.cli.pay.payment_file.journal import (
     FILE_BYTES_MAX,
+    JOURNAL,
     Journal,
     Key,
     read_unverified_journal,
 )
 from tallystick.cli.pay.payment_file.lines import line_key
-from tallystick.cli.pay.payment_file.options import JOURNAL, RESULTS
-from tallystick.cli.pay.payment_file.results import read_result_rows
+from tallystick.cli.pay.payment_file.results_file import RESULTS, read_result_rows
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.text_checks import plain

@@ -5,8 +5,7 @@ from datetime import UTC, datetime
 from typing import Self
 
 from tallystick.cli.pay.payment_file.id_conflicts import id_conflict_message, rejected_id_message
-from tallystick.cli.pay.payment_file.lines import build_transfer
-from tallystick.cli.pay.payment_file.results import PaymentResult
+from tallystick.cli.pay.payment_file.lines import PaymentResult, build_transfer
 from tallystick.common.errors import require_present
 from tallystick.network.proofs.id_statements import IdUse
 from tallystick.network.wire.ids import PaymentId

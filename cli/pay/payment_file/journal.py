@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import MappingProxyType
-from typing import Annotated
+from typing import Annotated, Final
 
 import msgspec
 from msgspec import Meta, Struct
@@ -24,6 +24,8 @@ from tallystick.wallet.core.payment_file import FIELD_LENGTH_MAX, LINES_MAX
 from tallystick.wallet.core.signed_transaction import Signed, decode_signed
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.network_file import read_size_limited_file
+
+JOURNAL: Final = ".journal"
 
 ENTRY_BYTES_MAX = 2 * bounds.TRANSACTION_BYTES_MAX + 64
 FILE_BYTES_MAX = LINES_MAX * 1_024

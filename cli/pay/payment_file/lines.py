@@ -10,8 +10,12 @@ from tallystick.cli.pay.payment_file.journal import Key
 from tallystick.network.wire.transactions import Payment, Transfer
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import hold_builder
+from tallystick.wallet.core.outcomes import FinalOutcome
 from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.tx_builder import transfer
+from tallystick.wallet.errors import WalletError
+
+PaymentResult = FinalOutcome | WalletError
 
 
 def line_key(line: Line) -> Key:

@@ -16,15 +16,17 @@ from tallystick.cli.pay.payment_file.duplicate_detection import (
 )
 from tallystick.cli.pay.payment_file.id_conflicts import id_conflict_message, rejected_id_message
 from tallystick.cli.pay.payment_file.journal import Journal, Key
-from tallystick.cli.pay.payment_file.lines import build_transfer, line_key, to_local_time
+from tallystick.cli.pay.payment_file.lines import (
+    PaymentResult,
+    build_transfer,
+    line_key,
+    to_local_time,
+)
 from tallystick.cli.pay.payment_file.network_lookup import NetworkLookup, look_up_lines
 from tallystick.cli.pay.payment_file.options import FileJob
 from tallystick.cli.pay.payment_file.payee_lookup import Directory
-from tallystick.cli.pay.payment_file.results import (
-    PaymentResult,
-    read_rejections,
-    warn_not_written,
-)
+from tallystick.cli.pay.payment_file.results import warn_not_written
+from tallystick.cli.pay.payment_file.results_file import read_rejections
 from tallystick.cli.pay.payment_file.retry_rejected import RetryPlan, plan_retries
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.card_numbers import card_number_error_message, find_texts_with_card_numbers

@@ -17,8 +17,7 @@ from typing import Final
 
 from tallystick.cli.pay.payment_file.earlier_uses import EarlierUse
 from tallystick.cli.pay.payment_file.journal import Key
-from tallystick.cli.pay.payment_file.lines import line_key
-from tallystick.cli.pay.payment_file.results import PaymentResult
+from tallystick.cli.pay.payment_file.lines import PaymentResult, line_key
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.wallet.client import Wallet

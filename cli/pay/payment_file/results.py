@@ -1,89 +1,41 @@
 """Output of `pay --file`: the results file, the receipts and the terminal summary.
 
-Results files are opened in spreadsheets, so text is escaped to prevent formula injection. A write
-failure after sending is only a warning, because the exit code must reflect the payments' outcomes.
+A write failure after sending is only a warning, because the exit code must reflect the payments'
+outcomes.
 """
 
-import codecs
-import csv
-import io
-import re
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
-from decimal import Decimal
-from itertools import chain
 from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final
 
 import typer
 
-from tallystick.cli.pay.payment_file.journal import FILE_BYTES_MAX
+from tallystick.cli.pay.payment_file.lines import PaymentResult
 from tallystick.cli.pay.payment_file.options import FileJob
+from tallystick.cli.pay.payment_file.results_file import encode_results
 from tallystick.cli.wallet_support.outcome_output import build_outcome_document
 from tallystick.cli.wallet_support.output import convert_os_error, show_json, show_table
 from tallystick.common.atomic_files import write_output
 from tallystick.network.proofs.id_statements import NO_TERMS, IdUse
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.wallet.core.account_limits import Bound
 from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.core.held_error import Held
-from tallystick.wallet.core.outcomes import FinalOutcome, Rejected, RuleFinding, Settled
+from tallystick.wallet.core.outcomes import Rejected, RuleFinding, Settled
 from tallystick.wallet.core.payment_file import Line, PaymentFile
-from tallystick.wallet.core.payment_table import read_tables
 from tallystick.wallet.core.retry_ids import line_as_sent
 from tallystick.wallet.core.tx_builder import Terms
-from tallystick.wallet.errors import BadFile, NotAccepted, OutcomeUnknown, WalletError
+from tallystick.wallet.errors import NotAccepted, OutcomeUnknown, WalletError
 from tallystick.wallet.history.approvals import ApprovalPending
 from tallystick.wallet.submission.used_ids import UsedBefore
-from tallystick.wallet.tabular.rows import strip_cell
-from tallystick.wallet.tabular.spreadsheet_writer import (
-    Cell,
-    build_workbook,
-    escape_formulas,
-    unescape_formulas,
-)
-from tallystick.wallet.tabular.xlsx_reader import ZIP_SIGNATURE
-from tallystick.wallet.transport.network_file import read_size_limited_file
-
-PaymentResult = FinalOutcome | WalletError
 
 SHOWN_MAX: Final = 50
 """Maximum number of lines printed to a terminal. --json lists all of them."""
-
-COLUMNS: Final = (
-    "line",
-    "id",
-    "account",
-    "outcome",
-    "reason",
-    "height",
-    "detail",
-    "payer",
-    "payee",
-    "amount",
-    "asset",
-)
-
-COLUMN_WIDTHS: Final = {
-    "line": 6,
-    "id": 24,
-    "amount": 16,
-    "asset": 6,
-    "outcome": 10,
-    "reason": 22,
-    "detail": 60,
-    "height": 9,
-    "payee": 42,
-    "account": 42,
-}
-"""Columns of an .xlsx results file, with their widths in characters."""
-
-_SIGNED_NUMBER: Final = re.compile(r"[+-][0-9]+(\.[0-9]+)?")
 
 
 def build_payment_row(line: Line, terms: Terms) -> dict[str, Any]:
@@ -192,43 +144,13 @@ def write_results(job: FileJob, payments: PaymentFile, rows: Sequence[dict[str, 
         for line_error in payments.errors
     ]
     sorted_rows = sorted((*rows, *skipped_rows), key=itemgetter("line"))
-    is_workbook = job.results_file.suffix.lower() == ".xlsx"
-    content = _encode_workbook(sorted_rows) if is_workbook else _encode_csv(sorted_rows)
+    content = encode_results(job.results_file, sorted_rows)
     try:
         write_output(job.results_file, content, private=True)
     except OSError as error:
         warn_not_written(error)
         return False
     return True
-
-
-def read_rejections(results_file: Path) -> dict[tuple[str, str], str]:
-    """Return the rejection reasons in a results file, by (account, id).
-
-    Nothing was or will be paid under these ids. ID_TAKEN rejections are omitted, because another
-    payment has used that id.
-    """
-    return {
-        (row.get("account") or "", row["id"]): row.get("reason") or ""
-        for row in read_result_rows(results_file)
-        if row.get("outcome") == "rejected" and row.get("reason") != RejectReason.ID_TAKEN.code
-    }
-
-
-def read_result_rows(results_file: Path) -> list[dict[str, str]]:
-    """Read the results file of an earlier `pay --file` run, and remove the spreadsheet escaping
-    from its payment ids. Return an empty list if the file is unreadable.
-    """
-    try:
-        content = read_size_limited_file(results_file, FILE_BYTES_MAX)
-        if content.startswith(ZIP_SIGNATURE):
-            header, *records = (row.cells for table in read_tables(content) for row in table.rows())
-            rows = [dict(zip(header, values, strict=False)) for values in records]
-        else:
-            rows = list(csv.DictReader(io.StringIO(content.decode("utf-8-sig"))))
-    except (BadFile, Refused, ValueError, csv.Error):
-        return []
-    return [row | {"id": strip_cell(unescape_formulas(row.get("id") or ""))} for row in rows]
 
 
 def write_receipts(folder: Path, results: Sequence[PaymentResult]) -> None:
@@ -323,38 +245,3 @@ def warn_not_written(error: OSError) -> None:
     message = escape_controls(convert_os_error(error).sentence)
     typer.secho(f"warning: not written: {message}", fg="yellow", err=True)
     typer.echo("         The outcomes of the payments are not affected.", err=True)
-
-
-def _encode_csv(rows: Sequence[dict[str, Any]]) -> bytes:
-    text = io.StringIO()
-    writer = csv.DictWriter(text, COLUMNS, lineterminator="\n", extrasaction="ignore")
-    writer.writeheader()
-    writer.writerows({name: _escape_cell(value) for name, value in row.items()} for row in rows)
-    content = text.getvalue().encode()
-    # Without a byte order mark, Excel shows März as MÃ¤rz.
-    return content if content.isascii() else codecs.BOM_UTF8 + content
-
-
-def _escape_cell(value: object) -> object:
-    """Prefix a value with an apostrophe if a spreadsheet would evaluate it as a formula. Signed
-    numbers are left unchanged.
-    """
-    return (
-        escape_formulas(value)
-        if isinstance(value, str) and not _SIGNED_NUMBER.fullmatch(value)
-        else value
-    )
-
-
-def _encode_workbook(rows: Sequence[dict[str, Any]]) -> bytes:
-    typed_rows = (
-        row | {"amount": Decimal(row["amount"])} if "amount" in row else row for row in rows
-    )
-    cells = ([_cell_or_empty(row.get(name)) for name in COLUMN_WIDTHS] for row in typed_rows)
-    return build_workbook(
-        "Results", list(COLUMN_WIDTHS.values()), chain([list(COLUMN_WIDTHS)], cells)
-    )
-
-
-def _cell_or_empty(cell: Cell | None) -> Cell:
-    return "" if cell is None else cell

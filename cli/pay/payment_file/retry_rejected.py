@@ -10,13 +10,12 @@ from dataclasses import dataclass, field, replace
 
 from tallystick.cli.pay.payment_file.earlier_uses import EarlierUse
 from tallystick.cli.pay.payment_file.journal import Key
-from tallystick.cli.pay.payment_file.lines import line_key
+from tallystick.cli.pay.payment_file.lines import PaymentResult, line_key
 from tallystick.cli.pay.payment_file.network_lookup import (
     fetch_outcomes,
     find_paid_retries,
     is_older,
 )
-from tallystick.cli.pay.payment_file.results import PaymentResult
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.retry_ids import (

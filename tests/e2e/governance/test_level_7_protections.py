@@ -14,7 +14,6 @@ from typer.testing import CliRunner
 from tallystick import LocalSigner, Rejected, Wallet
 from tallystick.__main__ import app
 from tallystick.cli.bank import recovery
-from tallystick.cli.change import handover
 from tallystick.network.proofs import bank_records
 from tallystick.network.proofs.governance_records import APPOINTMENT, ROLE
 from tallystick.network.wire.reason_codes import RejectReason
@@ -127,7 +126,7 @@ def test_governor_that_cannot_read_the_keys_is_asked_once_they_are_locked(networ
         return False
 
     monkeypatch.setattr("tallystick.cli.change.commands.confirm_signing", lambda: None)
-    monkeypatch.setattr(handover, "sys", TERMINAL)
+    monkeypatch.setattr("tallystick.cli.change.commands.sys", TERMINAL)
     monkeypatch.setattr(typer, "confirm", refuse)
     assert "not made the governor" in run_cli(f"change handover.toml {GOVERNOR}", 2).stderr
     assert get_governor(network) == network.account("central-bank")

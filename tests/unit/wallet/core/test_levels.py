@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from tallystick.cli.level.upgrade import PendingUpgradeFile
+from tallystick.cli.level.upgrade_submission import PendingUpgradeFile
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.contracts.upgrade import required_ready_validators
 from tallystick.network.proofs.validator_set import MemberSet
@@ -176,7 +176,7 @@ def test_pending_upgrade_is_saved_for_resending(
         approvals.sign_transaction(unsigned, network.digester.digest(unsigned), network.signers[0]),
         network.digester,
     )
-    pending_file = PendingUpgradeFile(2, network.digester)
+    pending_file = PendingUpgradeFile(2, network.digester, pytest.fail)
     pending_file.write(signed_upgrade)
     (file,) = tmp_path.glob("raise-2-*.json")
     restored = approvals.build_signed_transaction(

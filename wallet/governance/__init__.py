@@ -1,0 +1,1 @@
+"""Governance procedures of several steps: protocol upgrades and the governor's handover."""
