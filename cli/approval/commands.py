@@ -21,7 +21,6 @@ from tallystick.cli.change.replay import (
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.level.outdated_clients import warn_of_outdated_clients
 from tallystick.cli.level.upgrade import report_next_steps, send_approved_upgrades, show_upgrades
-from tallystick.cli.level.upgrade_approvals import encode_approvals, read_approvals
 from tallystick.cli.wallet_support.instruction_output import format_leg
 from tallystick.cli.wallet_support.options import (
     DEFAULT_NETWORK_FILE,
@@ -69,6 +68,7 @@ from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.signed_transaction import encode_signed
 from tallystick.wallet.core.transaction_description import describe_transaction_change
 from tallystick.wallet.errors import BadFile, NotSent
+from tallystick.wallet.governance.upgrade_approvals import encode_approvals, read_approvals
 from tallystick.wallet.submission.attached_credential import attach_payee_credential
 from tallystick.wallet.submission.retry import Wait
 

@@ -12,8 +12,6 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.change.change_checks import check_signer, find_holders_with_other_keys
-from tallystick.cli.change.handover import Handover, apply_handover, plan_handover
 from tallystick.cli.change.replay import (
     DEFAULT_REPLAY_DAYS,
     Days,
@@ -29,6 +27,8 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.core.outcomes import Outcome, Rejected
 from tallystick.wallet.errors import BadFile, NotSent
+from tallystick.wallet.governance.change_checks import check_signer, find_holders_with_other_keys
+from tallystick.wallet.governance.handover import Handover, apply_handover, plan_handover
 
 
 def change(

@@ -35,7 +35,7 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES, Readiness
-from tallystick.wallet.protocol_upgrade import (
+from tallystick.wallet.governance.protocol_upgrade import (
     ValidatorsNotReady,
     collect_latest_readiness,
     describe_unready_validators,

@@ -13,8 +13,6 @@ from tallystick.cli.controls.reports import render_avoidable_rules_fix
 from tallystick.cli.level.outdated_clients import (
     warn_of_outdated_clients,
 )
-from tallystick.cli.level.upgrade_approvals import encode_approvals, get_target_level
-from tallystick.cli.level.upgrade_submission import submit_upgrade
 from tallystick.cli.wallet_support.approval_option import report_approval_file
 from tallystick.cli.wallet_support.outcome_output import (
     build_outcome_document,
@@ -43,7 +41,7 @@ from tallystick.wallet.core.upgrade_readiness import (
     ReadyAnswer,
 )
 from tallystick.wallet.errors import BadFile, WalletError
-from tallystick.wallet.protocol_upgrade import (
+from tallystick.wallet.governance.protocol_upgrade import (
     ValidatorsNotReady,
     build_upgrade_approvals,
     collect_latest_readiness,
@@ -51,6 +49,8 @@ from tallystick.wallet.protocol_upgrade import (
     fetch_level_range,
     find_approvable_level,
 )
+from tallystick.wallet.governance.upgrade_approvals import encode_approvals, get_target_level
+from tallystick.wallet.governance.upgrade_submission import submit_upgrade
 from tallystick.wallet.reads.protocol_level import wait_for_lagging_nodes
 
 

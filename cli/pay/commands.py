@@ -11,7 +11,6 @@ from typing import Annotated, Literal
 import typer
 
 from tallystick.cli.pay.payment_file.command import pay_file, preview_file
-from tallystick.cli.pay.payment_file.journal import Journal
 from tallystick.cli.pay.payment_file.options import FileOptions
 from tallystick.cli.wallet_support.bank_payee import resolve_creditor
 from tallystick.cli.wallet_support.options import (
@@ -40,6 +39,7 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.payment_request import PaymentRequest, amount_to_pay
 from tallystick.wallet.errors import WalletError
+from tallystick.wallet.payment_files.journal import Journal
 from tallystick.wallet.payment_requests.request_payer import verify_unless_paid
 
 

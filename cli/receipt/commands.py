@@ -282,7 +282,7 @@ def find_transaction_in_file(
 
     The file may be a journal, an approval file, or just the transaction in hex.
     """
-    from tallystick.cli.pay.payment_file.journal import FILE_BYTES_MAX
+    from tallystick.wallet.payment_files.journal import FILE_BYTES_MAX
 
     key = (parse_account(account), parse_id(id_))
     by_digest: dict[bytes, Transaction] = {}

@@ -29,7 +29,7 @@ from tallystick.wallet.core import approvals, tx_builder
 from tallystick.wallet.core.approvals import Approval
 from tallystick.wallet.core.upgrade_readiness import SEEDS_LEVEL, ReadyAnswer, verify_readiness
 from tallystick.wallet.errors import NotFound, SignerUnavailable, WalletError
-from tallystick.wallet.protocol_upgrade import (
+from tallystick.wallet.governance.protocol_upgrade import (
     collect_latest_readiness,
     get_validator_names,
     read_readiness_files,

@@ -9,13 +9,13 @@ from typing import Any
 import plyvel
 import pytest
 
-from tallystick.cli.pay.payment_file import journal
 from tallystick.common.errors import OperationalError
 from tallystick.node.core import recovery
 from tallystick.node.core.effects import DiskBatch
 from tallystick.node.maintenance import data_folder as folder
 from tallystick.node.runtime.disk_writer import DiskWriter
 from tallystick.node.storage import guard_file, leveldb, wal_repair
+from tallystick.wallet.payment_files import journal
 from tests.mutants.killers import make_test_killer
 from tests.mutants.planted import MUTANTS, mutant
 from tests.unit.node.core import test_restart

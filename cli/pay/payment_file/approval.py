@@ -14,12 +14,6 @@ from itertools import product
 
 import typer
 
-from tallystick.cli.pay.payment_file.lines import (
-    PaymentResult,
-    build_holdable_payment,
-    build_transfer,
-)
-from tallystick.cli.pay.payment_file.network_lookup import sample_former_ids
 from tallystick.cli.pay.payment_file.options import FileJob
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -43,6 +37,12 @@ from tallystick.wallet.history.approvals import (
     ApprovalPending,
     ListedApproval,
 )
+from tallystick.wallet.payment_files.lines import (
+    PaymentResult,
+    build_holdable_payment,
+    build_transfer,
+)
+from tallystick.wallet.payment_files.network_lookup import sample_former_ids
 
 _UNSUPPORTED_REASONS = RejectReason.BAD_REQUEST, RejectReason.BAD_FIELD, RejectReason.FORBIDDEN
 """The books service predates the approval of files, or the token cannot use approvals."""

@@ -20,14 +20,6 @@ import typer
 
 from tallystick.cli.pay.payment_file.approval import request_approvals
 from tallystick.cli.pay.payment_file.dry_run import find_payer_without_key, show_preview
-from tallystick.cli.pay.payment_file.duplicate_detection import register_journal
-from tallystick.cli.pay.payment_file.journal import Journal
-from tallystick.cli.pay.payment_file.lines import (
-    PaymentResult,
-    build_holdable_payment,
-    build_transfer,
-    line_key,
-)
 from tallystick.cli.pay.payment_file.loader import PaymentFileLoader, add_line_errors
 from tallystick.cli.pay.payment_file.options import FileJob
 from tallystick.cli.pay.payment_file.results import (
@@ -38,7 +30,6 @@ from tallystick.cli.pay.payment_file.results import (
     write_receipts,
     write_results,
 )
-from tallystick.cli.pay.payment_file.retry_rejected import plan_retries
 from tallystick.cli.wallet_support.outcome_output import exit_code_for_outcome
 from tallystick.cli.wallet_support.output import (
     EXIT_NOT_FINAL,
@@ -66,6 +57,15 @@ from tallystick.wallet.core.payment_file import FILE_BYTES_MAX, Line, PaymentFil
 from tallystick.wallet.core.retry_ids import line_as_sent
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import BadFile, NotAccepted, OutcomeUnknown, WalletError
+from tallystick.wallet.payment_files.duplicate_detection import register_journal
+from tallystick.wallet.payment_files.journal import Journal
+from tallystick.wallet.payment_files.lines import (
+    PaymentResult,
+    build_holdable_payment,
+    build_transfer,
+    line_key,
+)
+from tallystick.wallet.payment_files.retry_rejected import plan_retries
 from tallystick.wallet.transport.network_file import read_size_limited_file
 
 RESUME_HINT = "Run the same command again to resume. Nothing is paid twice."

@@ -9,7 +9,6 @@ from typing import Any
 
 import typer
 
-from tallystick.cli.pay.payment_file.lines import PaymentResult
 from tallystick.cli.pay.payment_file.payee_lookup import Directory
 from tallystick.cli.pay.payment_file.results import (
     SHOWN_MAX,
@@ -28,6 +27,7 @@ from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import BadKeystore, WalletError
 from tallystick.wallet.keys import keystore
+from tallystick.wallet.payment_files.lines import PaymentResult
 
 NEW = "new"
 PAID = "already paid"

@@ -10,24 +10,9 @@ from dataclasses import dataclass, field, replace
 
 import typer
 
-from tallystick.cli.pay.payment_file.duplicate_detection import (
-    UsedIdPayment,
-    find_journal_matches,
-)
-from tallystick.cli.pay.payment_file.id_conflicts import id_conflict_message, rejected_id_message
-from tallystick.cli.pay.payment_file.journal import Journal, Key
-from tallystick.cli.pay.payment_file.lines import (
-    PaymentResult,
-    build_transfer,
-    line_key,
-    to_local_time,
-)
-from tallystick.cli.pay.payment_file.network_lookup import NetworkLookup, look_up_lines
 from tallystick.cli.pay.payment_file.options import FileJob
 from tallystick.cli.pay.payment_file.payee_lookup import Directory
 from tallystick.cli.pay.payment_file.results import warn_not_written
-from tallystick.cli.pay.payment_file.results_file import read_rejections
-from tallystick.cli.pay.payment_file.retry_rejected import RetryPlan, plan_retries
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.card_numbers import card_number_error_message, find_texts_with_card_numbers
 from tallystick.network.wire.ids import AccountId
@@ -42,6 +27,21 @@ from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import Terms, has_same_intent, parse_account
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.history.payees import Meant
+from tallystick.wallet.payment_files.duplicate_detection import (
+    UsedIdPayment,
+    find_journal_matches,
+)
+from tallystick.wallet.payment_files.id_conflicts import id_conflict_message, rejected_id_message
+from tallystick.wallet.payment_files.journal import Journal, Key
+from tallystick.wallet.payment_files.lines import (
+    PaymentResult,
+    build_transfer,
+    line_key,
+    to_local_time,
+)
+from tallystick.wallet.payment_files.network_lookup import NetworkLookup, look_up_lines
+from tallystick.wallet.payment_files.results_file import read_rejections
+from tallystick.wallet.payment_files.retry_rejected import RetryPlan, plan_retries
 
 
 @dataclass(slots=True)

@@ -6,13 +6,13 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.pay.payment_file.journal import JOURNAL
-from tallystick.cli.pay.payment_file.results_file import RESULTS
 from tallystick.cli.wallet_support.option_groups import Group
 from tallystick.common.atomic_files import check_writable
 from tallystick.network.wire.errors import Refused
 from tallystick.wallet.core.batch_ids import build_batch_prefix
 from tallystick.wallet.errors import BadFile
+from tallystick.wallet.payment_files.journal import JOURNAL
+from tallystick.wallet.payment_files.results_file import RESULTS
 
 
 @dataclass(frozen=True, slots=True)

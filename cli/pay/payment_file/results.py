@@ -13,9 +13,7 @@ from typing import Any, Final
 
 import typer
 
-from tallystick.cli.pay.payment_file.lines import PaymentResult
 from tallystick.cli.pay.payment_file.options import FileJob
-from tallystick.cli.pay.payment_file.results_file import encode_results
 from tallystick.cli.wallet_support.outcome_output import build_outcome_document
 from tallystick.cli.wallet_support.output import convert_os_error, show_json, show_table
 from tallystick.common.atomic_files import write_output
@@ -32,6 +30,8 @@ from tallystick.wallet.core.retry_ids import line_as_sent
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotAccepted, OutcomeUnknown, WalletError
 from tallystick.wallet.history.approvals import ApprovalPending
+from tallystick.wallet.payment_files.lines import PaymentResult
+from tallystick.wallet.payment_files.results_file import encode_results
 from tallystick.wallet.submission.used_ids import UsedBefore
 
 SHOWN_MAX: Final = 50

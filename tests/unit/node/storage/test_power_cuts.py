@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.cli.pay.payment_file.journal import Journal
 from tallystick.network.transport.tls import create_tls_identity
 from tallystick.node.maintenance.data_folder import DataFolder, write_file
 from tallystick.node.runtime.checkpoint_key import write_checkpoint_key
@@ -18,6 +17,7 @@ from tallystick.node.storage.key_encryption_key import InMemoryKey
 from tallystick.node.storage.key_sources import create_key_file
 from tallystick.node.storage.keyring import KEYRING_FILES, Keyring
 from tallystick.wallet.keys.keystore import write_private_file
+from tallystick.wallet.payment_files.journal import Journal
 from tests.unit.node.storage.power import DirectoryModel
 
 KEY = InMemoryKey(bytes(range(32)), "test")

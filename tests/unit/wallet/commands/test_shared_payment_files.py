@@ -7,12 +7,13 @@ from typing import Any
 
 import pytest
 
-from tallystick.cli.pay.payment_file import command, network_lookup
+from tallystick.cli.pay.payment_file import command
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.payment_table import read_tables
 from tallystick.wallet.core.retry_ids import retry_id_text
 from tallystick.wallet.core.tx_builder import parse_id
+from tallystick.wallet.payment_files import network_lookup
 from tests.unit.wallet.cli_harness import CliHarness
 from tests.unit.wallet.fake_cluster import reject_reused_ids
 from tests.unit.wallet.fake_node import FakeNode, reject_with

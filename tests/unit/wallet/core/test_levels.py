@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from tallystick.cli.level.upgrade_submission import PendingUpgradeFile
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.contracts.upgrade import required_ready_validators
 from tallystick.network.proofs.validator_set import MemberSet
@@ -29,6 +28,7 @@ from tallystick.wallet.core.upgrade_readiness import (
     verify_readiness,
 )
 from tallystick.wallet.errors import NotSent, Unreachable
+from tallystick.wallet.governance.upgrade_submission import PendingUpgradeFile
 from tallystick.wallet.reads.node_reader import NodeStatus
 from tallystick.wallet.reads.protocol_level import build_network_level
 from tests.unit.wallet.networks import NOW_MS, SmallNetwork, small_network

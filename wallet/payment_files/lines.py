@@ -6,7 +6,6 @@ from datetime import datetime
 
 from msgspec import structs
 
-from tallystick.cli.pay.payment_file.journal import Key
 from tallystick.network.wire.transactions import Payment, Transfer
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import hold_builder
@@ -14,6 +13,7 @@ from tallystick.wallet.core.outcomes import FinalOutcome
 from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.tx_builder import transfer
 from tallystick.wallet.errors import WalletError
+from tallystick.wallet.payment_files.journal import Key
 
 PaymentResult = FinalOutcome | WalletError
 

@@ -4,8 +4,6 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Self
 
-from tallystick.cli.pay.payment_file.id_conflicts import id_conflict_message, rejected_id_message
-from tallystick.cli.pay.payment_file.lines import PaymentResult, build_transfer
 from tallystick.common.errors import require_present
 from tallystick.network.proofs.id_statements import IdUse
 from tallystick.network.wire.ids import PaymentId
@@ -17,6 +15,8 @@ from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import Interim, ReceiptOutcome, mark_as_earlier_attempt
 from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.tx_builder import has_same_intent
+from tallystick.wallet.payment_files.id_conflicts import id_conflict_message, rejected_id_message
+from tallystick.wallet.payment_files.lines import PaymentResult, build_transfer
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,15 +13,6 @@ from itertools import product
 from pathlib import Path
 from typing import Final
 
-from tallystick.cli.pay.payment_file.journal import (
-    FILE_BYTES_MAX,
-    JOURNAL,
-    Journal,
-    Key,
-    read_unverified_journal,
-)
-from tallystick.cli.pay.payment_file.lines import line_key
-from tallystick.cli.pay.payment_file.results_file import RESULTS, read_result_rows
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.text_checks import plain
@@ -36,6 +27,15 @@ from tallystick.wallet.core.reformatted_ids import (
 from tallystick.wallet.core.signed_transaction import Signed, decode_signed
 from tallystick.wallet.core.tx_builder import parse_id
 from tallystick.wallet.errors import BadFile
+from tallystick.wallet.payment_files.journal import (
+    FILE_BYTES_MAX,
+    JOURNAL,
+    Journal,
+    Key,
+    read_unverified_journal,
+)
+from tallystick.wallet.payment_files.lines import line_key
+from tallystick.wallet.payment_files.results_file import RESULTS, read_result_rows
 from tallystick.wallet.transport.network_file import read_size_limited_file
 
 JOURNALS_MAX: Final = 200

@@ -13,11 +13,11 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
-from tallystick.cli.pay.payment_file.journal import FILE_BYTES_MAX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.core.payment_table import read_tables
 from tallystick.wallet.errors import BadFile
+from tallystick.wallet.payment_files.journal import FILE_BYTES_MAX
 from tallystick.wallet.tabular.rows import strip_cell
 from tallystick.wallet.tabular.spreadsheet_writer import (
     Cell,

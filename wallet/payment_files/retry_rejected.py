@@ -8,14 +8,6 @@ command runs.
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from tallystick.cli.pay.payment_file.earlier_uses import EarlierUse
-from tallystick.cli.pay.payment_file.journal import Key
-from tallystick.cli.pay.payment_file.lines import PaymentResult, line_key
-from tallystick.cli.pay.payment_file.network_lookup import (
-    fetch_outcomes,
-    find_paid_retries,
-    is_older,
-)
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.retry_ids import (
@@ -25,6 +17,14 @@ from tallystick.wallet.core.retry_ids import (
     line_as_sent,
 )
 from tallystick.wallet.core.tx_builder import parse_id
+from tallystick.wallet.payment_files.earlier_uses import EarlierUse
+from tallystick.wallet.payment_files.journal import Key
+from tallystick.wallet.payment_files.lines import PaymentResult, line_key
+from tallystick.wallet.payment_files.network_lookup import (
+    fetch_outcomes,
+    find_paid_retries,
+    is_older,
+)
 
 NOT_SENT = "has not been paid or rejected yet; run the command without --pay-rejected to pay it"
 

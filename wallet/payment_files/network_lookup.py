@@ -15,9 +15,6 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import Final
 
-from tallystick.cli.pay.payment_file.earlier_uses import EarlierUse
-from tallystick.cli.pay.payment_file.journal import Key
-from tallystick.cli.pay.payment_file.lines import PaymentResult, line_key
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.wallet.client import Wallet
@@ -25,6 +22,9 @@ from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.reformatted_ids import iter_former_references
 from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, line_as_sent, line_for_attempt
 from tallystick.wallet.core.tx_builder import parse_id
+from tallystick.wallet.payment_files.earlier_uses import EarlierUse
+from tallystick.wallet.payment_files.journal import Key
+from tallystick.wallet.payment_files.lines import PaymentResult, line_key
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedBefore
 from tallystick.wallet.submission.used_ids_bulk import fetch_settled_payments
 

@@ -12,7 +12,7 @@ from tallystick.wallet.core.outcomes import Outcome, is_final
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.upgrade_readiness import ReadyAnswer
 from tallystick.wallet.errors import NotAccepted
-from tallystick.wallet.protocol_upgrade import build_not_ready_error, get_validator_names
+from tallystick.wallet.governance.protocol_upgrade import build_not_ready_error, get_validator_names
 
 
 async def submit_upgrade(
