@@ -24,7 +24,6 @@ from tallystick.cli.operator_support.output import (
     print_line,
     print_result,
 )
-from tallystick.deploy.bank.restore_record import mark_restored_folder
 from tallystick.deploy.onboarding.books_setup import set_up_books
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.services.books.app.bootstrap import BooksPlan
@@ -36,18 +35,7 @@ from tallystick.services.database.read_snapshot import Books
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.services.runtime.books_config import UNLISTED_BOOKS, database_url, load_config
 from tallystick.services.sql.leases import create_lease_table
-from tallystick.wallet.transport.network_file import NetworkFile
 
-_ERASURE_LOGS_LOST = (
-    "Warning: the erasure logs were lost. Repeat each erasure made after the key backup"
-    " with `tallystick personal-data repair --certificate FILE`, and place later legal holds again."
-)
-_SCREENING_RESTORED = (
-    "Warning: no payment is attested as clear until you import every sanctions list again. First"
-    " repeat the freezes of hub customers, and add the payees, that are newer than the backup."
-    " Every cleared hit is open again, and its payments wait for your officers. Check the blocked"
-    " amounts with `tallystick fraud screening payments --bank BANK`."
-)
 _GAP_RISK = (
     "Warning: the books cannot tell which ids were used in a gap. Once you accept it, a payment that"
     " was made there is PAID AGAIN if it is resent, and event streams and notifications skip it."
@@ -263,6 +251,7 @@ def restore(
     interrupted, run it again.
     """
     from tallystick.cli.operator_support.record_kinds import KINDS
+    from tallystick.deploy.bank.books_restore import restore_books
     from tallystick.services.books.backup import restoration
 
     settings = load_config(config)
@@ -277,14 +266,7 @@ def restore(
     if not yes and not keys_only:
         question = f"Discard everything that was added to the store after {created_at}?"
         typer.confirm(question, abort=True, err=True)
-    url = database_url(settings, config.parent.resolve())
-    genesis = NetworkFile.load(settings.network).genesis
-    with closing(open_vault(settings, config)) as vault:
-        result = asyncio.run(restoration.restore(url, vault, genesis, KINDS, source))
-    mark_restored_folder(folder, config)
-    warnings = [] if result.had_erasure_log else [_ERASURE_LOGS_LOST]
-    if result.screening.is_screening:
-        warnings.append(_SCREENING_RESTORED)
+    result, warnings = restore_books(settings, config, KINDS, source)
     if result.repaired.remaining:
         raise CommandError(
             "REPAIR_INCOMPLETE",

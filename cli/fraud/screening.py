@@ -22,30 +22,20 @@ from tallystick.services.compliance.cases.blocked_amount_queries import (
     BlockedAmount,
     list_blocked_amounts,
 )
-from tallystick.services.compliance.cases.customer_freezes import (
-    freeze_customer,
-    read_freeze_state,
-)
 from tallystick.services.compliance.screening.hits import set_dual_approval_to_clear
 from tallystick.services.compliance.screening.lists import ListVersion
 from tallystick.services.database.read_snapshot import Books
-from tallystick.services.database.store.access_log import OPERATOR_AUTHOR
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.config import FraudConfig, load_config, query_books
-from tallystick.services.fraud.screening.embargoes import (
-    parse_countries,
-    read_embargoes,
-    replace_embargoes,
+from tallystick.services.fraud.screening.operator_changes import (
+    deactivate_list,
+    freeze_hub_customer,
+    import_list_file,
+    parse_customer_account,
+    reopen_cleared_hits,
+    strip_control_chars,
+    update_embargoes,
 )
-from tallystick.services.fraud.screening.list_import import (
-    READERS,
-    describe_future_date,
-    import_list,
-    remove_list,
-)
-from tallystick.services.fraud.screening.list_removals import describe_proposals
-from tallystick.services.personal_data.identifiers import NUMBER_MARK
-from tallystick.services.personal_data.payee_entry import parse_payee_query
 
 T = TypeVar("T")
 
@@ -108,19 +98,14 @@ def import_(
     if " " in name.strip():
         fail("a list's name must not contain spaces, for example --name eu")
 
-    async def store_list(
-        books: Books, bank_id: int, _: FraudConfig
-    ) -> tuple[ListVersion, bool, tuple[str, ...]]:
-        parsed_list = READERS[list_format](path)
-        list_name = name.strip().lower() or list_format.value
-        version, is_new = await books.database.write_durably(
-            import_list, bank_id, list_name, parsed_list, unix_ms(), force=force
-        )
-        warnings = *parsed_list.warnings, describe_future_date(parsed_list, unix_ms())
-        waiting = map(_strip_control_chars, await books.database.read(describe_proposals, bank_id))
-        return version, is_new, (*filter(None, warnings), *waiting)
-
-    version, is_new, warnings = _run_for_bank(config, bank, store_list, "Nothing was imported.")
+    version, is_new, warnings = _run_for_bank(
+        config,
+        bank,
+        lambda books, bank_id, _: import_list_file(
+            books, bank_id, list_format.value, path, name, force=force
+        ),
+        "Nothing was imported.",
+    )
     warnings += _list_stale_warnings([version])
     print_result(
         as_json,
@@ -144,15 +129,9 @@ def embargo(
     """Replace the bank's embargoed countries, or show them if you pass no countries. Screening
     reports a hit if a party to an ISO 20022 payment is located in an embargoed country.
     """
-
-    async def update_embargoes(books: Books, bank_id: int, _: FraudConfig) -> list[str]:
-        if countries:
-            await books.database.write_durably(replace_embargoes, bank_id, countries, unix_ms())
-            if await books.database.read(read_embargoes, bank_id) != parse_countries(countries):
-                await _raise_unsigned(books, bank_id)
-        return await books.database.read(read_embargoes, bank_id)
-
-    codes = _run_for_bank(config, bank, update_embargoes)
+    codes = _run_for_bank(
+        config, bank, lambda books, bank_id, _: update_embargoes(books, bank_id, countries)
+    )
     print_result(
         as_json, {"countries": codes}, f"Embargoed countries: {', '.join(codes) or 'none'}."
     )
@@ -166,19 +145,8 @@ def remove(
     as_json: Json = False,
 ) -> None:
     """Deactivate a sanctions list. Existing hits against the list and their alerts are kept."""
-
-    async def deactivate_list(books: Books, bank_id: int, _: FraudConfig) -> None:
-        list_name = name.strip().lower()
-        if not await books.database.write_durably(remove_list, bank_id, list_name, unix_ms()):
-            await _raise_unsigned(books, bank_id)
-
-    _run_for_bank(config, bank, deactivate_list)
+    _run_for_bank(config, bank, lambda books, bank_id, _: deactivate_list(books, bank_id, name))
     print_result(as_json, {"removed": name}, f"{name} is no longer in force.")
-
-
-async def _raise_unsigned(books: Books, bank: int) -> None:
-    messages = await books.database.read(describe_proposals, bank)
-    raise OperationalError(_strip_control_chars(" ".join(messages)))
 
 
 @screening_app.command("freeze")
@@ -192,29 +160,10 @@ def freeze(
     """Freeze a customer of your payment hub, and show whether the freeze is in force. This opens a
     case with a confirmed hit. Officers lift the freeze by clearing that hit.
     """
-    from tallystick.services.fraud.screening.composition import open_screener
-
     if not reason.strip():
         fail("a freeze needs a reason; give one with --reason")
-    query = parse_payee_query(customer)
-    marks = [mark for mark in query.identifiers if mark.startswith(("iban:", NUMBER_MARK))]
-    if query.error or not marks:
-        fail(f"the customer's account {query.error or 'must be an IBAN or BIC/NUMBER'}")
-
-    async def store_freeze(books: Books, bank_id: int, settings: FraudConfig) -> tuple[str, bool]:
-        async with open_screener(settings, books) as screener:
-            target = screener.vault, bank_id, screener.vault.get_or_create_person(marks[0])
-            hit = await books.database.write_durably(
-                freeze_customer,
-                *target,
-                name="",
-                author=OPERATOR_AUTHOR,
-                reason=reason,
-                now_ms=unix_ms(),
-            )
-            state = await screener.books.run_query(read_freeze_state, *target)
-            return hit.hex(), state == "in_force"
-
+    identifier = parse_customer_account(customer)
+    store_freeze = partial(freeze_hub_customer, identifier=identifier, reason=reason)
     hit, is_in_force = _run_for_bank(config, bank, store_freeze)
     message = "The freeze is in force." if is_in_force else _FREEZE_PENDING
     print_result(as_json, {"hit": hit, "in_force": is_in_force}, f"Frozen by hit {hit}.", message)
@@ -317,7 +266,7 @@ def check(
         | {"fingerprint": match.fingerprint.hex(), "details": dict(match.details)}
         for match in matches
     ]
-    printable_lines = [_strip_control_chars(line) for line in lines] or ["No match."]
+    printable_lines = [strip_control_chars(line) for line in lines] or ["No match."]
     print_result(as_json, {"matches": documents}, *printable_lines)
     raise typer.Exit(EXIT_HIT if matches else 0)
 
@@ -352,14 +301,7 @@ def reopen(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False) -
 
     No payment of any bank in this database is clear until its lists are imported again.
     """
-    from tallystick.services.compliance.restores.reopening import reopen_decisions
-    from tallystick.services.fraud.screening.composition import open_screener
-
-    async def store_restore(books: Books, _: int, settings: FraudConfig) -> None:
-        async with open_screener(settings, books) as screener:
-            await books.database.write_durably(reopen_decisions, screener.vault, unix_ms())
-
-    _run_for_bank(config, bank, store_restore)
+    _run_for_bank(config, bank, lambda books, _, settings: reopen_cleared_hits(books, settings))
     message = "Cleared hits are open again. `tallystick compliance check` lists what is waiting."
     print_result(as_json, {"reopened": True}, message)
 
@@ -411,7 +353,7 @@ def evaluate(
     lines.append(f"Missed at threshold {threshold}: {len(report.missed)}")
     for pair, score in report.missed:
         line = f"  line {pair.line}, score {score}: {pair.screened} / {pair.listed}"
-        lines.append(_strip_control_chars(line))
+        lines.append(strip_control_chars(line))
     print_result(as_json, document, *lines)
 
 
@@ -461,8 +403,3 @@ def _format_list_version(version: ListVersion) -> str:
         f"{version.name}, version {version.version}: {version.entries:,} entries, "
         f"{version.names:,} names; {', '.join(dates)}"
     )
-
-
-def _strip_control_chars(text: str) -> str:
-    """Remove control characters, which a terminal would interpret, from the text of a list."""
-    return "".join(char if char.isprintable() else " " for char in text)

@@ -1,6 +1,5 @@
 """Implements `tallystick ledger repair`."""
 
-import asyncio
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -9,21 +8,11 @@ import typer
 from tallystick.cli.ledger.progress_output import ProgressDisplay, format_findings
 from tallystick.cli.operator_support.options import load_node_settings
 from tallystick.cli.operator_support.output import print_result
-from tallystick.common.errors import InvariantError, OperationalError
-from tallystick.node.composition import create_peer_connections
+from tallystick.common.errors import InvariantError
+from tallystick.deploy.validator.ledger_repair import repair_node_ledger
 from tallystick.node.config import NodeConfig
-from tallystick.node.maintenance.ledger_source import (
-    load_keys,
-    load_node_keys,
-    lock_data_folder,
-    read_guard_record,
-)
-from tallystick.node.maintenance.peer_client import PeerBlockFetcher
-from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.repair.procedure import RepairResult, RepairTarget, repair
-from tallystick.node.maintenance.verify.findings import EXIT_DIVERGED, Progress
-from tallystick.node.preflight import load_genesis
-from tallystick.node.runtime.clock import WallClock
+from tallystick.node.maintenance.repair.procedure import RepairResult
+from tallystick.node.maintenance.verify.findings import EXIT_DIVERGED
 from tallystick.server.process.log_setup import configure_logging
 
 
@@ -43,24 +32,14 @@ def repair_ledger(
     display = ProgressDisplay(as_json)
     configure_logging(settings.name, "error")  # keep logs out of the command's output
     try:
-        lock_data_folder(settings.data).release()  # raises if the node is running
-        target = RepairTarget(
-            settings.data,
-            load_genesis(settings),
-            settings.role == "member",
-            read_guard_record(settings),
-            load_node_keys(settings),
-            _open_archive(settings, archive, key_sources),
-        )
-        result = asyncio.run(
-            _run_repair(
-                settings,
-                target,
-                display,
-                rebuild=rebuild,
-                snapshot=snapshot,
-                discard_pending=discard_pending,
-            )
+        result = repair_node_ledger(
+            settings,
+            archive,
+            key_sources,
+            display,
+            rebuild=rebuild,
+            snapshot=snapshot,
+            discard_pending=discard_pending,
         )
     except InvariantError as error:
         display.finish()
@@ -71,44 +50,6 @@ def repair_ledger(
         raise typer.Exit(EXIT_DIVERGED) from None
     display.finish()
     print_result(as_json, _repair_result_to_json(result), *_format_repair_result(result, settings))
-
-
-def _open_archive(
-    settings: NodeConfig, folder: Path | None, key_sources: Sequence[str]
-) -> Archive | None:
-    """Return the archive given on the command line, which must exist, or else the configured
-    one.
-    """
-    if folder is not None and not folder.is_dir():
-        raise OperationalError(f"no such directory: {folder}")
-    folder = folder or settings.storage.archive
-    if folder is None:
-        return None
-    return Archive(folder, (*load_keys(key_sources), *load_node_keys(settings)))
-
-
-async def _run_repair(
-    settings: NodeConfig,
-    target: RepairTarget,
-    progress: Progress,
-    *,
-    rebuild: bool,
-    snapshot: bool,
-    discard_pending: bool,
-) -> RepairResult:
-    peers = PeerBlockFetcher(lambda: create_peer_connections(settings, WallClock()))
-    try:
-        return await repair(
-            target,
-            peers.request_blocks,
-            progress,
-            rebuild=rebuild,
-            give_up_held=discard_pending,
-            sources=peers.client,
-            snapshot=snapshot,
-        )
-    finally:
-        await peers.close()
 
 
 def _repair_result_to_json(result: RepairResult) -> dict[str, object]:

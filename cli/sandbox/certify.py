@@ -5,6 +5,7 @@ import shlex
 import subprocess
 from dataclasses import astuple, dataclass
 from decimal import Decimal
+from functools import partial
 from typing import Annotated
 
 import typer
@@ -12,13 +13,11 @@ import typer
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import EXIT_FAILED, fail, print_result
 from tallystick.cli.sandbox.commands import DEFAULT_FOLDER, Folder
-from tallystick.deploy.sandbox.certify.proxy import FaultProxy
-from tallystick.deploy.sandbox.certify.scenarios import SCENARIOS, Certification, HubMistake
-from tallystick.deploy.sandbox.layout import Sandbox
+from tallystick.deploy.sandbox.certify.procedure import certify_hub
+from tallystick.deploy.sandbox.certify.scenarios import SCENARIOS
 from tallystick.hub import Customer
 from tallystick.hub.samples import DEBTOR
 
-_PORT_OFFSET = 9
 _COMMAND_HELP = (
     "Instead of asking you, run `COMMAND balance IBAN` and "
     "`COMMAND pay IBAN AMOUNT NAME TOWN COUNTRY IBAN BIC`."
@@ -43,25 +42,9 @@ def certify(
     """
     if not set(only or ()) <= SCENARIOS.keys():
         raise typer.BadParameter(f"use one of {', '.join(SCENARIOS)}", param_hint="--only")
-    sandbox = Sandbox.load(folder)
-    sandbox.require_running()
-    proxy, hub = FaultProxy(sandbox.own), _HubControl(command, timeout)
-    run = Certification(sandbox, proxy, hub.order_payment, hub.read_balance, timeout, delay)
-    mistakes: dict[str, str | None] = dict.fromkeys(only or SCENARIOS)
-    with proxy.serve(sandbox.own.first_port + _PORT_OFFSET) as url:
-        typer.echo(f"Give {DEBTOR.name} the account {DEBTOR.iban} with at least 100 EUR.", err=True)
-        typer.echo(f"Connect your hub to {url}, with its usual token and certificate.", err=True)
-        try:
-            run.wait_for(lambda: [proxy.has_fetched], f"fetch the outbox from {url}")
-        except HubMistake as mistake:
-            fail(f"the hub is not connected: {mistake}")
-        for name in list(mistakes):
-            typer.echo(f"\n{name}: {SCENARIOS[name][1]}", err=True)
-            try:
-                run.play(name)
-            except HubMistake as mistake:
-                mistakes[name] = str(mistake)
-            typer.echo(f"  FAILED: {mistakes[name]}" if mistakes[name] else "  passed", err=True)
+    hub = _HubControl(command, timeout)
+    report = partial(typer.echo, err=True)
+    mistakes = certify_hub(folder, hub, only or SCENARIOS, timeout, delay, report)
     failures = [f"{name}: {text}" for name, text in mistakes.items() if text]
     summary = f"\nThe hub passed {len(mistakes) - len(failures)} of {len(mistakes)} scenarios."
     print_result(as_json, {"passed": not failures, "mistakes": mistakes}, summary, *failures)

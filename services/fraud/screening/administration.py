@@ -1,4 +1,4 @@
-"""The operations behind `tallystick fraud screening`."""
+"""The queries behind `tallystick fraud screening`. Its writes are in `operator_changes`."""
 
 from typing import NamedTuple
 

@@ -1,0 +1,105 @@
+"""The changes that an operator makes to a bank's lists, embargoes, freezes and hits."""
+
+from pathlib import Path
+
+from tallystick.common.clock import unix_ms
+from tallystick.common.errors import OperationalError
+from tallystick.services.compliance.cases.customer_freezes import freeze_customer, read_freeze_state
+from tallystick.services.compliance.screening.lists import ListVersion
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.store.access_log import OPERATOR_AUTHOR
+from tallystick.services.fraud.config import FraudConfig
+from tallystick.services.fraud.screening.embargoes import (
+    parse_countries,
+    read_embargoes,
+    replace_embargoes,
+)
+from tallystick.services.fraud.screening.list_import import (
+    READERS,
+    describe_future_date,
+    import_list,
+    remove_list,
+)
+from tallystick.services.fraud.screening.list_removals import describe_proposals
+from tallystick.services.personal_data.identifiers import NUMBER_MARK
+from tallystick.services.personal_data.payee_entry import parse_payee_query
+
+
+async def import_list_file(
+    books: Books, bank_id: int, list_format: str, path: Path, name: str, *, force: bool
+) -> tuple[ListVersion, bool, tuple[str, ...]]:
+    """Import a list. Return its version, whether that is new, and warnings for the operator."""
+    parsed_list = READERS[list_format](path)
+    list_name = name.strip().lower() or list_format
+    version, is_new = await books.database.write_durably(
+        import_list, bank_id, list_name, parsed_list, unix_ms(), force=force
+    )
+    warnings = *parsed_list.warnings, describe_future_date(parsed_list, unix_ms())
+    waiting = map(strip_control_chars, await books.database.read(describe_proposals, bank_id))
+    return version, is_new, (*filter(None, warnings), *waiting)
+
+
+async def update_embargoes(books: Books, bank_id: int, countries: list[str] | None) -> list[str]:
+    """Replace the embargoed countries if any are given, and return those in force."""
+    if countries:
+        await books.database.write_durably(replace_embargoes, bank_id, countries, unix_ms())
+        if await books.database.read(read_embargoes, bank_id) != parse_countries(countries):
+            await _raise_unsigned(books, bank_id)
+    return await books.database.read(read_embargoes, bank_id)
+
+
+async def deactivate_list(books: Books, bank_id: int, name: str) -> None:
+    """Deactivate a list, or raise `OperationalError` if reviewers must sign that first."""
+    list_name = name.strip().lower()
+    if not await books.database.write_durably(remove_list, bank_id, list_name, unix_ms()):
+        await _raise_unsigned(books, bank_id)
+
+
+def parse_customer_account(customer: str) -> str:
+    """Return the identifier for an IBAN or a BIC/NUMBER, or raise `OperationalError`."""
+    query = parse_payee_query(customer)
+    marks = [mark for mark in query.identifiers if mark.startswith(("iban:", NUMBER_MARK))]
+    if query.error or not marks:
+        raise OperationalError(
+            f"the customer's account {query.error or 'must be an IBAN or BIC/NUMBER'}"
+        )
+    return marks[0]
+
+
+async def freeze_hub_customer(
+    books: Books, bank_id: int, settings: FraudConfig, *, identifier: str, reason: str
+) -> tuple[str, bool]:
+    """Freeze a customer. Return the hit's id in hex, and whether the freeze is in force."""
+    from tallystick.services.fraud.screening.composition import open_screener
+
+    async with open_screener(settings, books) as screener:
+        target = screener.vault, bank_id, screener.vault.get_or_create_person(identifier)
+        hit = await books.database.write_durably(
+            freeze_customer,
+            *target,
+            name="",
+            author=OPERATOR_AUTHOR,
+            reason=reason,
+            now_ms=unix_ms(),
+        )
+        state = await screener.books.run_query(read_freeze_state, *target)
+        return hit.hex(), state == "in_force"
+
+
+async def reopen_cleared_hits(books: Books, settings: FraudConfig) -> None:
+    """Reopen every bank's cleared hits, after the database was restored with other tools."""
+    from tallystick.services.compliance.restores.reopening import reopen_decisions
+    from tallystick.services.fraud.screening.composition import open_screener
+
+    async with open_screener(settings, books) as screener:
+        await books.database.write_durably(reopen_decisions, screener.vault, unix_ms())
+
+
+def strip_control_chars(text: str) -> str:
+    """Remove control characters, which a terminal would interpret, from the text of a list."""
+    return "".join(char if char.isprintable() else " " for char in text)
+
+
+async def _raise_unsigned(books: Books, bank: int) -> None:
+    messages = await books.database.read(describe_proposals, bank)
+    raise OperationalError(strip_control_chars(" ".join(messages)))
