@@ -1,8 +1,8 @@
 """Loads a payment file for `pay --file` and checks its lines against the payments recorded in the
 journals.
 
-This module finds lines whose id is already used by a different payment. `duplicate_detection` finds
-duplicates under other ids, and `command` sends the payments.
+This module finds lines whose id is already used by a different payment. `wallet.payment_files`
+finds duplicates under other ids, and `command` sends the payments.
 """
 
 from collections.abc import Mapping, Sequence
