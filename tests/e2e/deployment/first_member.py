@@ -16,9 +16,11 @@ import sys
 import time
 from pathlib import Path
 
-from localnet.waiting import TIMEOUT_S, wait_until
-
 CLONE = Path(sys.argv[1]).resolve()
+sys.path.insert(0, str(CLONE / "scripts"))
+
+from localnet.waiting import TIMEOUT_S, wait_until  # noqa: E402  # found in the clone
+
 PAGE = CLONE / "docs/operations/join-a-network.md"
 WORK_DIR = Path("/srv/banks")
 OTHER_BANKS = ("bank-a", "bank-b", "bank-c", "bank-d")
@@ -56,7 +58,6 @@ def run_step(name: str, folder: Path, expected_code: int = 0) -> str:
 
 def start_other_banks() -> "LocalNetwork":  # noqa: F821  # imported where it is installed
     """Start four banks' nodes, with their configuration files where the page expects them."""
-    sys.path.insert(0, str(CLONE / "scripts"))
     from localnet.network import LocalNetwork
 
     init_command = [sys.executable, "-m", "tallystick", "network", "init", "my-network"]
