@@ -162,19 +162,20 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         cleanup.callback(store.close)
         now_ms = clock.monotonic_ms()
         replica = _load_replica(lambda: Replica(genesis, store, signer, guard, now_ms))
-        _match_keys_to_ledger(config, replica.ledger, signer)
-        shared.attach_ledger(replica.ledger)
+        ledger = replica.ledger
+        _match_keys_to_ledger(config, ledger, signer)
+        shared.attach_ledger(ledger)
         replica.checkpoints.signer, replica.select_keys = signer.checkpoint, signer.select_keys
         writer = DiskWriter(store, guard, health=shared.health)
         driver = shared.build_driver(replica, writer, signer)
-        driver.leadership.readiness = ReadinessSigner(signer, replica.ledger, config.data)
+        driver.leadership.readiness = ReadinessSigner(signer, ledger, config.data)
         registry = shared.telemetry.registry
         scoring_submitter = build_submitter(
             config, clock, replica, driver, shared.network, shared.connections, registry
         )
-        read_signer = ReadSigner(signer, replica.ledger, lambda: driver.halted is not None)
-        id_store = open_node_id_store(config, replica.ledger, store, cleanup)
-        peer_queries = PeerQueries(replica.ledger, shared.connections, read_signer.sign_statement)
+        read_signer = ReadSigner(signer, ledger, lambda: driver.halted is not None)
+        id_store = open_node_id_store(config, ledger, store, cleanup)
+        peer_queries = PeerQueries(ledger, shared.connections, read_signer.sign_statement)
         dependencies = ApiDependencies(
             network=shared.network,
             node=driver,
@@ -182,11 +183,11 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             assessor=scoring_submitter,
             node_id=signer.node,
             read_signer=read_signer,
-            id_lookup=IdLookup(replica.ledger, id_store, peer_queries),
-            return_lookup=ReturnLookup(replica.ledger, replica.reader, id_store, peer_queries),
+            id_lookup=IdLookup(ledger, id_store, peer_queries),
+            return_lookup=ReturnLookup(ledger, replica.reader, id_store, peer_queries),
             confidential=config.confidential,
             leading=driver.leadership,
-            survey_validators=shared.build_surveyor(replica.ledger, signer, driver).survey,
+            survey_validators=shared.build_surveyor(ledger, signer, driver).survey,
             arrivals=driver.final_blocks,
             scheduler=driver.scheduler,
             ledger_rows=partial(store.export, BACKED_UP, WIRE_CHUNK_BYTES),
@@ -198,11 +199,9 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         listener = shared.build_api_server(dependencies, app)
         extras = (
             *build_rekeying_components(config, store, id_store),
-            *build_pruning_components(config, replica.ledger, store, driver, id_store),
-            build_id_keeper(
-                config, replica.ledger, store, id_store, peer_queries, driver.scheduler
-            ),
-            build_removal_watcher(config, replica.ledger, shared.connections),
+            *build_pruning_components(config, ledger, store, driver, id_store),
+            build_id_keeper(config, ledger, store, id_store, peer_queries, driver.scheduler),
+            build_removal_watcher(config, ledger, shared.connections),
             Component("scores", _noop, scoring_submitter.close),
         )
         return shared.assemble_node(driver, listener, cleanup.pop_all(), extras, driver.wait_halted)
