@@ -90,7 +90,7 @@ async def test_accounts_of_one_customer_share_case(books, monkeypatch):
     accounts = STORY.mule.account, STORY.other.account
     for module in ("compliance.cases.filing", "compliance.cases.queries"):
         monkeypatch.setattr(
-            f"tallystick.services.books.{module}.list_customer_accounts", lambda *_: accounts
+            f"tallystick.services.{module}.list_customer_accounts", lambda *_: accounts
         )
     await raise_and_file(books, STORY.make_fan_in_alert(0, account=accounts[1]))
     assert (
