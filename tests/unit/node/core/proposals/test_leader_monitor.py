@@ -9,6 +9,7 @@ from tallystick.consensus.pbft.messages import MESSAGE, Vote
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.vote_signing import Phase
+from tallystick.node.core.effects import TraceEvent
 from tallystick.node.core.events import HandOver, PeerFrame
 from tallystick.node.core.messages import Forward
 from tallystick.node.runtime.leader_metrics import LeaderMetrics
@@ -62,6 +63,14 @@ def test_metrics_name_the_leader_that_let_a_payment_wait():
     assert read("tallystick_leader_complaints_total", {"leader": "0", "cause": "delay"}) == 1
     assert read("tallystick_leader_terms_total", {"leader": "1"}) == 1
     assert read("tallystick_leader_transactions_total", {"leader": "1"}) == 1
+
+
+def test_metrics_of_a_leader_start_at_zero():
+    registry = CollectorRegistry()
+    LeaderMetrics(registry).on_trace(TraceEvent("block-final", {"proposer": 3, "transactions": 0}))
+    read = registry.get_sample_value
+    assert read("tallystick_leader_complaints_total", {"leader": "3", "cause": "delay"}) == 0
+    assert read("tallystick_leader_terms_total", {"leader": "3"}) == 0
 
 
 class NetworkWithoutCommits(ReplicaNetwork):
