@@ -1,12 +1,23 @@
 """Fixtures for a network of real processes on loopback, shared by the tests of one module."""
 
+import os
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from localnet.network import LocalNetwork
 from tests.virtual_clock import VirtualClock
+
+
+@pytest.fixture(scope="module", autouse=True)
+def restore_environment() -> Iterator[None]:
+    """Remove the variables that libraries such as Ray set. In a changed environment, later commands
+    would bypass the fork server, and with it the virtual clock.
+    """
+    with mock.patch.dict(os.environ):
+        yield
 
 
 @pytest.fixture(scope="module")
