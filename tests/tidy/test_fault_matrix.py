@@ -52,6 +52,7 @@ FAULT_TEST_PATHS = (
 """Locations that contain only fault tests, so each test there must appear in a cell."""
 
 NON_FAULT_TESTS = {
+    "test_nodes_start_at_the_newest_level_unless_the_plan_names_another",
     "test_scenario_matches_golden_transcript",  # the individual scenarios are listed in the cells
     "test_every_scenario_documents_the_bug_it_covers",
     "test_old_seeds_do_not_generate_newer_fault_types",
