@@ -23,7 +23,6 @@ from tallystick.services.books.app.bootstrap import BooksPlan, create_books_fold
 from tallystick.services.fraud.screening.entries import ListEntry
 from tallystick.services.fraud.screening.name_index import NameIndex
 from tallystick.services.fraud.screening.similarity import DEFAULT_THRESHOLD
-from tallystick.services.iso.config import IsoConfig
 from tallystick.wallet.keys.signers import LocalSigner
 
 BANKS = ("bank-a", "bank-b")
@@ -92,9 +91,8 @@ class BenchBank:
         """Write the bank's settings, and start its books service."""
         gateway = LocalGateway(network, name, books_template=network.folder / BANK_BOOKS / name)
         gateway.create_config(database)
-        if hasattr(IsoConfig, "payment_id"):  # an earlier release may be the baseline
-            settings = 'payment_id = "uetr"\n' + ("instant = true\n" if is_instant else "")
-            gateway.config.write_text(settings + gateway.config.read_text())
+        settings = 'payment_id = "uetr"\n' + ("instant = true\n" if is_instant else "")
+        gateway.config.write_text(settings + gateway.config.read_text())
         bank = cls(gateway)
         bank.launch("books", "books", gateway.books)
         return bank
