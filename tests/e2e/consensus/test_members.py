@@ -15,7 +15,7 @@ import pytest
 from localnet.bulk_client import load_root_wallet
 from localnet.network import LocalNetwork, find_free_ports, tallystick_command
 from localnet.payers import PaymentClients
-from localnet.waiting import wait_until
+from localnet.waiting import TIMEOUT_S, wait_until
 from tests.e2e.background_payers import BackgroundPayers, assert_settles
 from tests.e2e.ledger.id_lookups import assert_id_is_remembered
 
@@ -112,11 +112,12 @@ async def test_spare_node_replaces_lost_validator_under_load(engine: str, tmp_pa
     network = LocalNetwork.init(tmp_path / "network", engine=engine)
     descriptor, api_port = await asyncio.to_thread(prepare_spare, network)
     try:
-        for name in [*OTHER_BANKS, LOST_NODE, SPARE]:
+        for name in [*OTHER_BANKS, LOST_NODE]:
             network.start(name)
         for name in [*OTHER_BANKS, LOST_NODE]:
             await asyncio.to_thread(network.wait_ready, name)
         await asyncio.to_thread(network.raise_level)
+        network.start(SPARE)
         workload = PaymentClients(network)
         workload.banks = OTHER_BANKS
         await workload.open()
@@ -141,7 +142,7 @@ async def test_spare_node_replaces_lost_validator_under_load(engine: str, tmp_pa
             await assert_id_is_remembered(network, name, "central-bank", used_id)
         # A node started from the old disk reports that it was removed from the validator set.
         old_node = network.start(LOST_NODE)
-        assert await asyncio.to_thread(old_node.process.wait, 60) == 1
+        assert await asyncio.to_thread(old_node.process.wait, TIMEOUT_S) == 1
         assert "was removed from the validator set" in old_node.log.read_text()
         del network.running[LOST_NODE]
         await workload.assert_no_accepted_payment_lost()
