@@ -13,13 +13,13 @@ import pytest
 
 from tests.e2e.deployment import debian_root
 from tests.e2e.deployment.booted_system import boot_system
-from tests.e2e.deployment.debian_root import NO_SERVICES, TIMEOUT_S, find_apt_mirror
+from tests.e2e.deployment.debian_root import BUILD_TIMEOUT_S, NO_SERVICES, find_apt_mirror
 
 SYSTEMS = {"bookworm": "3.11", "trixie": "3.13"}
 """Maps Debian release names to their Python versions."""
 CLONE = Path("srv/tallystick")
 
-pytestmark = pytest.mark.timeout(2 * TIMEOUT_S)
+pytestmark = pytest.mark.timeout(2 * BUILD_TIMEOUT_S)
 
 
 def bootstrap_system(release: str, folder: Path, mirror_url: str) -> str:
