@@ -16,6 +16,7 @@ from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Subject
+from tallystick.node.api.scored_submitter import ScoredSubmitter
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.account_limits import Bound
 from tallystick.wallet.core.outcomes import Expired, Interim, Outcome, Rejected, Settled
@@ -195,7 +196,9 @@ def test_reviewer_lists_and_denies_held_payment_by_cli(harness: ReviewHarness) -
     assert run_cli("account", "limits")["tier"] == 3
 
 
-def test_payment_settles_only_with_low_fraud_score(harness: ReviewHarness) -> None:
+def test_payment_settles_only_with_low_fraud_score(harness: ReviewHarness, monkeypatch) -> None:
+    # No fraud service runs, and the nodes would wait a minute for it before each unscored payment.
+    monkeypatch.setattr(ScoredSubmitter, "_outage_wait_s", property(lambda _: 0), raising=False)
     net = harness.net
     with net.blocking_wallet("central-bank") as governor:
         score_limit = {"asset": "USD", "tier": 1, "fraud_score": "80 %", "no_score": "wait"}
