@@ -58,7 +58,7 @@ HEALTHY_SERIES = {
     "tallystick_quorum_missing{}": "0",
     "tallystick_members_down{}": "0",
     "tallystick_members_accused{}": "0",
-    "tallystick_oldest_pending_seconds{}": "20",
+    "tallystick_oldest_pending_seconds{}": "3",
     "tallystick_not_voting_seconds{}": "60",
     "tallystick_clock_trouble{}": "0",
     "tallystick_disk_trouble{}": "0",
