@@ -38,6 +38,8 @@ async def check_loops_are_idle(database, loops, watch_count, index_empty_block, 
         await barrier.wait()
         await wait_until_async(lambda: count_resting_watches() == watch_count)
 
+    await index_empty_block()  # with any earlier blocks
+    await wait_until_listening(database)
     monkeypatch.setattr(Watch, "wait", wait_without_fallback)
     async with asyncio.timeout(TIMEOUT_S), asyncio.TaskGroup() as group:
         tasks = [group.create_task(loop) for loop in loops]
