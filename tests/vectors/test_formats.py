@@ -52,7 +52,7 @@ def test_generated_vectors_match_published_file() -> None:
 def test_specification_page_matches_vectors() -> None:
     page = formats.PAGE.read_text("utf-8")
     assert formats.fill_page(page, formats.vectors()) == page
-    assert page.count("```vectors") == 20
+    assert page.count("```vectors") == 21
 
 
 def test_example_genesis_is_valid() -> None:
