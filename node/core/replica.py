@@ -424,6 +424,7 @@ class Replica:
                 self.catch_up.on_peer_ahead(sender, now_ms)
             case engine_api.ViewEntered():
                 self._on_view_entered(now_ms)
+                return self._try_finalize_locally(now_ms)  # renews the discarded requests
             case engine_api.ReportEvidence(evidence):
                 self._evidence.add(evidence, step)
             case engine_api.Anomaly(alert, halt):
