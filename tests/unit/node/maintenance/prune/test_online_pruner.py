@@ -3,6 +3,7 @@ survives power failures and does not interrupt settlement.
 """
 
 import asyncio
+import dataclasses
 import threading
 from pathlib import Path
 from types import SimpleNamespace
@@ -188,13 +189,15 @@ def test_id_reused_during_pruning_stays_reserved(tmp_path: Path) -> None:
 
 
 def test_id_reused_in_non_final_block_stays_reserved() -> None:
-    """A validator that receives messages only from its leader executes dozens of blocks that are
-    not final yet.
+    """A validator can execute many blocks that are not final yet, as ancestors of a carried-over
+    block. Here it has a longer pipeline instead, and receives messages only from its leader.
     """
     network, original = network_with_old_payment()
     leader = next(node for node in range(4) if network.get_replica(node).is_leader)
     lagging = (leader + 1) % 4
     ledger, leader_ledger = network.get_replica(lagging).ledger, network.get_replica(leader).ledger
+    state = network.get_replica(lagging)._engine._state
+    state.setup = dataclasses.replace(state.setup, pipeline=4 * PIPELINE_MAX)
     network.cut = {(node, lagging) for node in range(4) if node not in (leader, lagging)}
     until_ms = network.now_ms + 30_000
     for _ in range(2 * PIPELINE_MAX):
