@@ -22,7 +22,7 @@ class SandboxParty(LocalNetwork):
     """One party's node and books service, which the sandbox's process runs."""
 
     def list_replicas(self):
-        return ["node", BOOKS]
+        return ["node", BOOKS] if self.document["books"] else ["node"]
 
     def get_endpoint(self, name):
         entry = self.document["books" if name == BOOKS else "endpoints"][0]
