@@ -6,8 +6,8 @@ by themselves, so malicious ones cannot lengthen the result by answering late. A
 single results by keeping the others busy, so its term depends on the shortest one.
 
 A validator of release 0.4.0 votes without answering, so the replies may depend on a slow validator
-that blocks do not need. A legacy peer therefore counts as answering at once until it is known to
-support probes.
+that blocks do not need. A legacy peer therefore counts as answering immediately until it is known
+to support probes.
 """
 
 from collections import deque
