@@ -43,7 +43,8 @@ def test_guide_examples_pass_their_tests(tmp_path: Path) -> None:
             str(tmp_path),
         ],
         cwd=tmp_path,
-        env=os.environ | {"PYTHONPATH": f"{tmp_path}{os.pathsep}{ROOT}"},
+        env=os.environ
+        | {"PYTHONPATH": os.pathsep.join(map(str, (tmp_path, ROOT, ROOT / "scripts")))},
         capture_output=True,
         text=True,
         check=False,
@@ -179,6 +180,7 @@ from aiohttp.test_utils import make_mocked_request
 from open_shop import open_shop
 from shop import RETURNED, Shop
 
+from localnet.waiting import TIMEOUT_S
 from tallystick import Wallet
 from tallystick.errors import Denied, Unreachable
 from tallystick.testing import free_base_port
