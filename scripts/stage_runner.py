@@ -16,6 +16,7 @@ from typing import NamedTuple
 NO_TESTS_SELECTED = 5
 """An exit status of pytest. `-k` can leave a stage without tests."""
 POLL_INTERVAL_S = 0.1
+CORES = max(2, len(os.sched_getaffinity(0)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +30,9 @@ class Stage:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The queued stages start in order, `slots` at a time. Background stages start immediately."""
+    """The queued stages start in order, `slots` at a time, but only one per core on a busy machine.
+    Background stages start immediately.
+    """
 
     queue: tuple[Stage, ...]
     background: tuple[Stage, ...] = ()
@@ -135,7 +138,7 @@ def run_plan(
                     start(first.popleft(), slot)
                 elif fillers and slot == plan.slots - 1:
                     start(fillers.popleft(), slot)
-                elif is_queue_open and (queue or fillers):
+                elif is_queue_open and (queue or fillers) and (slot < CORES or _has_idle_core()):
                     start((queue or fillers).popleft(), slot)
             time.sleep(POLL_INTERVAL_S)
             for slot in list(running):
@@ -150,6 +153,13 @@ def run_plan(
         for process in running.values():
             process.wait()
     return results
+
+
+def _has_idle_core() -> bool:
+    """A network uses CPU time for as long as it runs, so on a busy machine, one more stage at a
+    time only makes the run longer.
+    """
+    return os.getloadavg()[0] < CORES
 
 
 def _print_result(result: StageResult) -> None:

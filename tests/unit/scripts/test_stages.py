@@ -77,6 +77,15 @@ def test_concurrent_stages_are_different_workers(tmp_path):
     assert {result.output for result in results} == {"gw0 3\n", "gw1 3\n", "gw2 3\n"}
 
 
+@pytest.mark.parametrize(("load", "slot_count"), [(1.9, 3), (2.0, 2)])
+def test_busy_machine_runs_one_queued_stage_per_core(monkeypatch, load, slot_count):
+    monkeypatch.setattr("stage_runner.CORES", 2)
+    monkeypatch.setattr("os.getloadavg", lambda: (load, 0, 0))
+    code = "import os; print(os.environ['PYTEST_XDIST_WORKER'])"
+    results = run_plan(Plan((build_stage("example", code, is_pytest=True),) * 3, slots=3))
+    assert len({result.output for result in results}) == slot_count
+
+
 def test_queue_starts_after_the_stages_before_it(tmp_path):
     marker = str(tmp_path / "ended")
     slow = build_stage("slow", f"import time; time.sleep(0.5); open({marker!r}, 'w').close()")
