@@ -15,6 +15,7 @@ from tallystick.deploy.local_network.network_runner import NetworkRunner
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.services.books.api.bounds import READY_LAG_MS
 from tallystick.services.database.tables.permanent import GENERATIONS
+from tests.status_connections import fetch_status
 
 _BOOKS_HEIGHT = select(GENERATIONS.c.height).where(GENERATIONS.c.state == "current")
 
@@ -78,7 +79,7 @@ async def _read_books_height(network: NetworkRunner, owner: str) -> int | None:
 
 def _request_position(network: LocalNetwork, name: str) -> Position | None:
     try:
-        status = network.status(name)
+        status = fetch_status(network, name)
     except TimeoutError as error:
         raise ScriptError(f"{name} is silent; if that is intended, use `allow_lag`") from error
     except (OSError, ScriptError):  # it is starting or stopping

@@ -26,6 +26,7 @@ from tallystick.wallet._api.holds import HoldsMixin
 from tallystick.wallet.submission.bulk import BulkSubmission
 from tallystick.wallet.submission.retry import RetryingSubmission
 from tests.replicas import Position, Replica, iter_embedded_replicas, iter_process_replicas
+from tests.status_connections import close_connections
 
 _TALLYSTICK_COMMAND = re.compile(r"""\btallystick['" ]""")
 
@@ -52,6 +53,7 @@ def track_network(network: NetworkRunner | LocalNetwork) -> None:
 
 def forget_network(network: NetworkRunner | LocalNetwork) -> None:
     _networks.pop(id(network), None)
+    close_connections(network)
 
 
 def wait_until_replicated() -> None:

@@ -106,8 +106,8 @@ class PrefilledNetwork:
         self.network.signal(name, signal.SIGKILL)
         self._load.read_reply()
         start_s = time.monotonic()
-        self.network.start(name)
-        self.network.wait_ready(name)
+        node = self.network.start(name)
+        node.wait_ready(lambda: self.network.get(name, "/readyz"), interval_s=0.05)
         return time.monotonic() - start_s
 
     def _measure_disk_usage(self) -> tuple[int, float]:

@@ -95,7 +95,7 @@ class ChildProcess:
         self,
         probe: Callable[[], tuple[int, bytes]],
         timeout_s: float = TIMEOUT_S,
-        interval_s: float = 0.05,
+        interval_s: float | None = None,
     ) -> None:
         """Poll until `probe`, which returns an HTTP status and body, returns status 200. Raise
         `ScriptError` with the tail of the log if the process exits or times out.
@@ -374,14 +374,14 @@ class LocalNetwork:
         """GET `path` with the regulator's token, and return the status and body. Raise `OSError` if
         the node is unreachable.
         """
+        return self.create_client(name, timeout_s).request("GET", path)
+
+    def create_client(self, name: str, timeout_s: float = TIMEOUT_S) -> HttpsClient:
+        """Return a client of a node or the books service, with the regulator's token."""
         url, certificate = self.get_endpoint(name)
-        parts = urlsplit(url)
-        host = parts.hostname or ""
-        port = parts.port or 443
-        context = pinned_tls_context(certificate)
-        return HttpsClient(host, port, context, timeout_s, self.token(OBSERVER)).request(
-            "GET", path
-        )
+        parts, context = urlsplit(url), pinned_tls_context(certificate)
+        host, port = parts.hostname or "", parts.port or 443
+        return HttpsClient(host, port, context, timeout_s, self.token(OBSERVER))
 
     def status(self, name: str, timeout_s: float = TIMEOUT_S) -> dict[str, Any]:
         """Return a node's `/v1/status`. Raise `ScriptError` with the response body if the request

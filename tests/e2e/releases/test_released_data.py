@@ -107,8 +107,8 @@ class ArchivedNetwork(LocalNetwork):
         address = settings["api_host"], settings["api_port"]
         self.clients[name] = HttpsClient(*address, trust, TIMEOUT_S, token)
 
-    def get(self, name: str, path: str, timeout_s: float = 0) -> tuple[int, bytes]:
-        return self.clients[name].request("GET", path)
+    def create_client(self, name: str, timeout_s: float = 0) -> HttpsClient:
+        return self.clients[name]
 
     def list_replicas(self) -> list[str]:
         return [name for name in self.clients if name in self.running]
