@@ -6,7 +6,6 @@ import gc
 import io
 import logging
 import os
-import subprocess
 import sys
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack
@@ -44,10 +43,11 @@ FORKING_TESTS = (
     "tests/production/",
     "tests/chaos/",
     "tests/operations/",
+    "tests/sandbox/",
     "tests/services/",
     "tests/unit/scripts/",
 )
-NETWORK_TESTS = (*FORKING_TESTS, "tests/sandbox/", "tests/kubernetes/")
+NETWORK_TESTS = (*FORKING_TESTS, "tests/kubernetes/")
 DEFAULT_PROCESSORS = tuple(structlog.get_config()["processors"])
 
 settings.register_profile(
@@ -126,8 +126,7 @@ def fork_commands(request: pytest.FixtureRequest, fork_server: ForkServer) -> It
     module = request.node
     with pytest.MonkeyPatch.context() as patch:
         if module.nodeid.startswith(FORKING_TESTS) and not module.get_closest_marker("real_exec"):
-            patch.setattr(subprocess, "_fork_exec", fork_server.fork_exec)
-            patch.setattr(subprocess, "_USE_POSIX_SPAWN", False)
+            fork_server.install(patch.setattr)
         yield
 
 

@@ -4,11 +4,12 @@ Imports take nearly all of the second that a node or a command needs to start. T
 a child of the test process, so `subprocess.Popen` can signal it and wait for it as usual.
 
 Forked processes share a hash seed, write keystores that are cheap to open, and exit without freeing
-their modules. `/proc` shows only the first two words of their commands. A forked `bank run` gets a
-server of its own for its services. A module that is marked `real_exec` starts its processes in the
+their modules. `/proc` shows only the first two words of their commands. A command that starts
+others gets a server of its own. A module that is marked `real_exec` starts its processes in the
 ordinary way.
 """
 
+import asyncio
 import atexit
 import ctypes
 import gc
@@ -16,6 +17,7 @@ import json
 import mmap
 import os
 import random
+import re
 import runpy
 import socket
 import subprocess
@@ -31,24 +33,42 @@ from typing import Any, NamedTuple
 
 PRELOADED_MODULES = (
     "typer",
+    "tallystick.cli.command_groups",
     "tallystick.node.composition",
     "tallystick.wallet.client",
-    "tallystick.services.books.app.processes",
-    "tallystick.services.books.app.http_server",
-    "tallystick.services.iso.service",
 )
-"""None of these starts a thread. A command's own modules are imported when it is first used."""
+"""A command's own modules are imported when it is first used."""
 LAZY_MODULES = {
-    "bank check": "deploy.bank.checks",
-    "bank run": "deploy.bank.foreground",
-    "bank setup": "cli.bank.setup_command",
-    "fraud run": "services.fraud.service",
-    "network init": "deploy.local_network.network_folder",
+    "bank check": ("tallystick.deploy.bank.checks",),
+    "bank run": ("tallystick.deploy.bank.foreground",),
+    "bank setup": ("tallystick.cli.bank.setup_command", "alembic.command"),
+    "books follow": (
+        "tallystick.services.books.app.processes",
+        "tallystick.services.books.sync.block_follower",
+        "alembic.command",
+        "sqlalchemy.dialects.postgresql.asyncpg",
+        "sqlalchemy.dialects.sqlite",
+    ),
+    "books run": (
+        "tallystick.services.books.app.http_server",
+        "tallystick.services.iso.reports.message_source",
+    ),
+    "fraud run": ("tallystick.services.fraud.service", "lightgbm"),
+    "iso run": ("tallystick.services.iso.service",),
+    "network init": ("tallystick.deploy.local_network.network_folder",),
 }
 """The costly modules that a command imports only while it runs."""
-BANK_SERVICES = ("books", "fraud", "iso")
-RUNTIME_VARIABLES = ("TALLYSTICK_", "PYTEST_", "SOFTHSM2_")
-"""Prefixes of environment variables that no import reads."""
+CHILD_COMMANDS = {
+    "bank run": ("node run", "books run", "fraud run", "iso run"),
+    "books run": ("books follow",),
+    "network launch": ("node run",),
+    "sandbox": ("bank run",),
+}
+"""The commands that start others."""
+STARTUP_VARIABLES = re.compile(
+    r"(PYTHON|LD_|LC_|OPENSSL_|OTEL_|XDG_).*|.*COLOR|LANG|TZ|TMPDIR|TERM|COLUMNS|HOME"
+)
+"""The environment variables that the interpreter or an import may read."""
 PRIVATE_FOLDERS = "TALLYSTICK_TEST_PRIVATE_FOLDERS"
 """An environment variable with a JSON list of each party's folders. A process belongs to the party
 whose folder it starts in or names, and the other parties' folders look empty to it. Requires root.
@@ -118,6 +138,11 @@ class ForkServer:
         self._lock = threading.Lock()
         self._process: subprocess.Popen[bytes] | None = None
 
+    def install(self, set_attribute: Callable[[Any, str, Any], None] = setattr) -> None:
+        """Make `subprocess` use this server."""
+        set_attribute(subprocess, "_fork_exec", self.fork_exec)
+        set_attribute(subprocess, "_USE_POSIX_SPAWN", False)
+
     def fork_exec(self, *arguments: Any) -> int:
         """Replace `subprocess._fork_exec`, and call it for whatever a fork cannot reproduce."""
         spawn = Spawn(*arguments[: len(Spawn._fields)])
@@ -140,7 +165,7 @@ class ForkServer:
             command[:3]
             not in ([self._python, "-m", name] for name in ("tallystick", "tallystick.node"))
             or not spawn.is_plain
-            or not all(name.startswith(RUNTIME_VARIABLES) for name in changed)
+            or any(map(STARTUP_VARIABLES.fullmatch, changed))
             or any(map(os.isatty, streams))
             or not os.access(cwd, os.X_OK)
             or len(request) > REQUEST_BYTES_MAX
@@ -181,6 +206,33 @@ class ForkServer:
             self._process.wait()
 
 
+class AsyncProcess:
+    """The part of `asyncio.subprocess.Process` that services use. uvloop's bypasses `Popen`."""
+
+    def __init__(self, process: subprocess.Popen[bytes]) -> None:
+        self._process, self.terminate, self.kill = process, process.terminate, process.kill
+
+    @classmethod
+    async def start(cls, *command: str, **options: Any) -> "AsyncProcess":
+        return cls(subprocess.Popen(command, **options))  # it only forks
+
+    @property
+    def returncode(self) -> int | None:
+        return self._process.poll()
+
+    async def wait(self) -> int:
+        if self.returncode is None:
+            loop, has_exited = asyncio.get_running_loop(), asyncio.Event()
+            descriptor = os.pidfd_open(self._process.pid)
+            loop.add_reader(descriptor, has_exited.set)
+            try:
+                await has_exited.wait()
+            finally:
+                loop.remove_reader(descriptor)
+                os.close(descriptor)
+        return self._process.wait()
+
+
 def _set_subreaper(is_enabled: bool) -> None:
     assert ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, int(is_enabled), 0, 0, 0) == 0
 
@@ -207,6 +259,10 @@ def shift_wall_clock(file: Path, set_attribute: Callable[[Any, str, Any], None] 
     set_attribute(WallClock.__init__, "__defaults__", (read_time_ns, time.monotonic_ns))
 
 
+def name_command(words: list[str]) -> str:
+    return " ".join(word for word in words[:2] if not word.startswith("-"))
+
+
 def import_command(words: list[str]) -> None:
     """Import the modules of the command `tallystick WORDS`, if there is such a command."""
     from tallystick.cli.command_table import COMMANDS
@@ -217,11 +273,10 @@ def import_command(words: list[str]) -> None:
             break
         import_module(f"tallystick.cli.{entries[word].target.partition(':')[0]}")
         entries = entries[word].subcommands
-    if name := LAZY_MODULES.get(" ".join(words[:2])):
-        import_module(f"tallystick.{name}")
-    if words[:2] == ["bank", "run"]:
-        for group in BANK_SERVICES:
-            import_command([group, "run"])
+    for name in LAZY_MODULES.get(name_command(words), ()):
+        import_module(name)
+    for command in CHILD_COMMANDS.get(name_command(words), ()):
+        import_command(command.split())
 
 
 def preload_modules() -> None:
@@ -298,8 +353,18 @@ def fork_own_server() -> socket.socket | None:
                 os.dup2(null.fileno(), fd)
         return theirs
     theirs.close()
-    subprocess._fork_exec = ForkServer(connection=ours).fork_exec
+    ForkServer(connection=ours).install()
+    asyncio.create_subprocess_exec = AsyncProcess.start
     return None
+
+
+def replace_environment(environment: dict[str, str]) -> None:
+    trusted_file = os.environ.get("SSL_CERT_FILE")
+    os.environ.clear()
+    os.environ.update(environment)
+    if os.environ.get("SSL_CERT_FILE") != trusted_file:  # aiohttp reads it on import
+        connector = import_module("aiohttp.connector")
+        connector._SSL_CONTEXT_VERIFIED = connector._make_ssl_context(True)
 
 
 def run_request(request: bytes, fds: list[int]) -> None:
@@ -309,8 +374,7 @@ def run_request(request: bytes, fds: list[int]) -> None:
     for target, fd in enumerate(streams):
         os.dup2(fd, target)
     os.chdir(cwd)
-    os.environ.clear()
-    os.environ.update(environment)
+    replace_environment(environment)
     if new_session:
         os.setsid()
     if parent_pid:
@@ -323,15 +387,15 @@ def run_request(request: bytes, fds: list[int]) -> None:
         shift_wall_clock(Path(clock_file))
     if parties := os.environ.pop(PRIVATE_FOLDERS, ""):
         hide_other_parties(json.loads(parties), [cwd, *arguments])
-    if WALLET_TIMEOUT in os.environ and "run" not in arguments[:2]:
+    if name_command(arguments) in CHILD_COMMANDS and (requests := fork_own_server()):
+        run_request(*serve(requests))
+        return
+    if WALLET_TIMEOUT in os.environ and not {"run", "follow"} & {*arguments[:2]}:
         defaults = import_module("tallystick.wallet.transport.endpoints").PATIENCE
         for name in WALLET_TIMEOUT_FIELDS:
             object.__setattr__(defaults, name, float(os.environ[WALLET_TIMEOUT]))
-    if arguments[:2] == ["bank", "run"] and (requests := fork_own_server()):
-        run_request(*serve(requests))
-    else:
-        sys.argv[1:] = arguments
-        runpy.run_module(module, run_name="__main__", alter_sys=True)
+    sys.argv[1:] = arguments
+    runpy.run_module(module, run_name="__main__", alter_sys=True)
 
 
 def main() -> None:

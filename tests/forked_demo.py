@@ -1,6 +1,5 @@
 """Runs `scripts/demo.py` with the nodes and commands that it starts forked by `ForkServer`."""
 
-import subprocess
 import sys
 from contextlib import closing
 
@@ -18,6 +17,5 @@ COMMAND = (sys.executable, "-P", "-c", _BOOTSTRAP)
 
 def main() -> int:
     with closing(ForkServer()) as server:
-        subprocess._fork_exec = server.fork_exec
-        subprocess._USE_POSIX_SPAWN = False
+        server.install()
         return demo.main(sys.argv[1:])

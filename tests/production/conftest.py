@@ -6,7 +6,6 @@ TALLYSTICK_TEST_FORM selects one form, so that two processes can share the work.
 """
 
 import os
-import subprocess
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack
 from itertools import permutations
@@ -100,8 +99,7 @@ def deployment(
     with ExitStack() as stack:
         stack.callback(network.stop)
         with pytest.MonkeyPatch.context() as patch:  # `fork_commands` starts after this fixture
-            patch.setattr(subprocess, "_fork_exec", fork_server.fork_exec)
-            patch.setattr(subprocess, "_USE_POSIX_SPAWN", False)
+            fork_server.install(patch.setattr)
             network.found()
             receiver = start_webhook_receiver(stack, network)
             network.start_unfunded_banks({"webhooks": [receiver.address]})

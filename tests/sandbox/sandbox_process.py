@@ -4,18 +4,14 @@ import json
 import os
 import signal
 import subprocess
-import sys
-from pathlib import Path
 
 from typer.testing import CliRunner
 
-from localnet.network import BOOKS, LocalNetwork
+from localnet.network import BOOKS, LocalNetwork, tallystick_command
 from localnet.waiting import TIMEOUT_S
 from tallystick.__main__ import app
 from tallystick.deploy.sandbox.layout import PARTIES
 from tests.replication import forget_network, track_network
-
-PATH = os.pathsep.join((str(Path(sys.executable).parent), os.environ["PATH"]))
 
 
 class SandboxParty(LocalNetwork):
@@ -41,10 +37,10 @@ class SandboxProcess:
     def start(self, *options):
         """Start the sandbox in `home`, and wait until it has printed its links."""
         # A user's own settings must not reach the set-up commands.
-        variables = {"PATH": PATH, "TALLYSTICK_NETWORK": "another-network"}
+        variables = {"TALLYSTICK_NETWORK": "another-network"}
         with (self.home / "sandbox.log").open("w") as log:
             self.process = subprocess.Popen(
-                ["tallystick", "sandbox", *options],
+                tallystick_command("sandbox", *options),
                 cwd=self.home,
                 env=os.environ | variables,
                 stdout=subprocess.PIPE,
@@ -77,7 +73,7 @@ def run_shell(script, folder):
     result = subprocess.run(
         ["bash", "-euc", script],
         cwd=folder,
-        env=os.environ | {"PATH": PATH},
+        env=os.environ,  # without the terminal size that readline exports, which prevents a fork
         capture_output=True,
         text=True,
         check=False,

@@ -5,6 +5,7 @@ Commands run without capabilities. They see their own home folder and the shared
 """
 
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -14,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from localnet.waiting import TIMEOUT_S
+from tests import forked_shell
 
 SUBNET = "192.0.2"
 COMMAND_TIMEOUT_S = 4 * TIMEOUT_S
@@ -31,14 +33,6 @@ SWITCH_SCRIPT = """
 ip link add bridge0 type bridge
 ip link set bridge0 up
 """
-COMMAND_SCRIPT = f"""#!{sys.executable}
-from tallystick.__main__ import main
-from tallystick.wallet.keys import keystore
-
-keystore.SCRYPT_N = keystore.SCRYPT_N_FAST
-main()
-"""
-"""The `tallystick` command, with keystores that do not take a second to write or open."""
 PROBE_SCRIPT = SWITCH_SCRIPT + "ip link add left type veth peer name right\n"
 
 
@@ -56,7 +50,7 @@ class Machine:
     def run(self, script: str, **variables: str) -> subprocess.CompletedProcess[str]:
         """Run a shell script in the home folder. `$NAME` and `$HOST` identify the party."""
         home = str(self.folder.parent.parent / "home")
-        search_path = f"{self.folder.parent.parent}/bin{os.pathsep}{SEARCH_PATH}"
+        search_path = f"{self.folder.parent.parent}/bin/{self.name}{os.pathsep}{SEARCH_PATH}"
         identity = {"HOME": home, "NAME": self.name, "HOST": self.address, "LANG": "C.UTF-8"}
         namespaces = "--net", "--mount", f"--pid=/proc/{self.pid}/ns/pid_for_children"
         shell = "bash", "-euo", "pipefail", "-c", f"cd\n{script}"
@@ -91,8 +85,6 @@ def create_machines(folder: Path, names: Sequence[str]) -> Iterator[dict[str, Ma
     """Yield a machine for each name. All their processes end with the `with` block."""
     for shared in ("home", "exchange", "bin"):
         (folder / shared).mkdir()
-    (folder / "bin/tallystick").write_text(COMMAND_SCRIPT)
-    (folder / "bin/tallystick").chmod(0o755)
     with ExitStack() as stack:
         switch = stack.enter_context(_hold_namespaces(folder, "switch", SWITCH_SCRIPT))
         machines = {}
@@ -105,6 +97,9 @@ def create_machines(folder: Path, names: Sequence[str]) -> Iterator[dict[str, Ma
             _run_ip(pid, f"address add {address}/24 dev eth0")
             _run_ip(pid, "link set eth0 up")
             machines[name] = Machine(name, address, folder / "homes" / name, pid)
+            (folder / "bin" / name).mkdir()
+            server = shlex.join([*forked_shell.SERVER_COMMAND, str(folder / "bin" / name)])
+            machines[name].run(f"{server} &").check_returncode()
         yield machines
 
 

@@ -98,7 +98,11 @@ class Banks:
     def list_servers(self, name: str) -> list[str]:
         """Return the command of each `tallystick` process on a machine, such as `books run`."""
         script = r"""cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\0' ' ' || true"""
-        return sorted(re.findall(r"tallystick (\w+ (?:run|follow))", self.run(name, script)))
+        return sorted(
+            re.findall(
+                r"(?:-m tallystick|fork_server\.py) (\w+ (?:run|follow))", self.run(name, script)
+            )
+        )
 
     def stop(self, name: str, signal: str, folder: str = "$NAME") -> None:
         self.run(name, f'kill -{signal} "$(cat "{folder}/run/in-use")"')
