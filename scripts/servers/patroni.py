@@ -43,6 +43,11 @@ PACKAGES: Final = {
     "etcd-client": "/usr/bin/etcdctl",
 }
 """The required Debian packages, each with a file that shows whether it is installed."""
+_STATE_QUERY: Final = """
+select name, setting from pg_settings where name = 'synchronous_standby_names';
+select application_name, wait_event, now() - query_start, left(query, 60)
+from pg_stat_activity where state <> 'idle' and pid <> pg_backend_pid();
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +92,8 @@ class PatroniCluster:
         return next((name for name, role in self.fetch_roles().items() if role == "primary"), "")
 
     def find_primary_server(self) -> Cluster:
-        name = wait_until(self.find_primary, "no PostgreSQL server is the primary", START_S)
+        problem = partial(self.describe_failure, "no PostgreSQL server is the primary")
+        name = wait_until(self.find_primary, problem, START_S)
         return self.list_servers()[MACHINES.index(name)]
 
     def fail_over(self) -> None:
@@ -126,16 +132,40 @@ class PatroniCluster:
         return sorted(self.fetch_roles().values()) == ["confirms", "primary", "replica"]
 
     def wait_until_healthy(self) -> None:
-        """Wait for `is_healthy`. The error has each machine's role and the end of its log."""
-        try:
-            wait_until(self.is_healthy, "not all three PostgreSQL servers are running", START_S)
-        except ScriptError as error:
-            lines, roles = [str(error)], self.fetch_roles()
-            for name in MACHINES:
-                log = (self.kept.folder / f"{name}.log").read_text(errors="replace").splitlines()
-                events = [line for line in log if line[:1].isdigit() and "no action" not in line]
-                lines += [f"{name} ({roles.get(name, 'down')}):", *events[-LOG_LINES:]]
-            raise ScriptError("\n".join(lines)) from None
+        problem = partial(self.describe_failure, "not all three PostgreSQL servers are running")
+        wait_until(self.is_healthy, problem, START_S)
+
+    def wait_for_settled_roles(self) -> dict[str, str]:
+        """Return the roles once etcd names a synchronous standby, or at once if it cannot.
+
+        Patroni names that standby in PostgreSQL two seconds before it does so in etcd. If the last
+        standby dies in between, Patroni 3.0 never removes the name, and durable commits wait until
+        a standby returns. If the primary dies in between, no standby may replace it.
+        """
+        roles: dict[str, str] = {}
+
+        def are_roles_settled() -> bool:
+            nonlocal roles
+            roles, running = self.fetch_roles(), dict(self.kept.iter_processes()).keys()
+            can_have_standby = ETCD in running and len(running & MACHINES) > 1
+            return not can_have_standby or {"primary", "confirms"} <= set(roles.values())
+
+        problem = partial(self.describe_failure, "the cluster has no synchronous standby")
+        wait_until(are_roles_settled, problem, START_S)
+        return roles
+
+    def describe_failure(self, problem: str) -> str:
+        """Return `problem`, with each machine's role, busy sessions and latest log events."""
+        lines, roles = [problem], self.fetch_roles()
+        for server in self.list_servers():
+            lines.append(f"{server.name} ({roles.get(server.name, 'down')}):")
+            if server.name in roles:
+                with suppress(ScriptError):
+                    lines.append(server.execute_sql(_STATE_QUERY))
+            log = (self.kept.folder / f"{server.name}.log").read_text(errors="replace").splitlines()
+            events = [line for line in log if line[:1].isdigit() and "no action" not in line]
+            lines += events[-LOG_LINES:]
+        return "\n".join(lines)
 
 
 def start(
@@ -179,11 +209,6 @@ def start(
                 json.dumps(build_patroni_config(layout, credentials, is_strict), indent=1),
             )
             directory.start(name, [PACKAGES["patroni"], str(file)], USER)
-    wait_until(
-        cluster.find_primary,
-        f"no PostgreSQL server became primary; see {folder}/machine1.log",
-        START_S,
-    )
     passwords = folder / "pgpass"
     if not passwords.exists():
         postgres.create_users(cluster.find_primary_server(), passwords)
@@ -236,6 +261,7 @@ def _start_etcd(cluster: PatroniCluster, credentials: Secrets) -> None:
                 "warn",
                 "--auto-compaction-retention",
                 "1h",
+                "--bcrypt-cost=4",  # the passwords are random, so a slow hash adds nothing
             ],
             USER,
         )
@@ -296,7 +322,7 @@ def crash_machine(
     print.
     """
     cluster = PatroniCluster(directory, directory.choose_port(0, PORT, PORTS, is_permanent=True))
-    roles = cluster.fetch_roles()
+    roles = cluster.wait_for_settled_roles()
     candidates = [
         name for name, role in roles.items() if (role == "primary") == (target == "primary")
     ]

@@ -18,6 +18,8 @@ from tallystick.services.books.api.etag_responses import HEIGHT_HEADER
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.outcomes import Settled
 
+PAUSE_S = 0.25
+
 
 @dataclass
 class Bank:
@@ -71,6 +73,7 @@ class Bank:
                 outcome = await wallet.pay(payee, "0.01", "USD")
                 assert isinstance(outcome, Settled)
                 self.paid[outcome.reference.id.hex()] = outcome.receipt.block.header.height
+                await asyncio.sleep(PAUSE_S)  # paces the load
 
     async def _upload_references(
         self, books: aiohttp.ClientSession, pay_task: asyncio.Task[None]
@@ -78,7 +81,7 @@ class Bank:
         """Upload references until all are acknowledged, retrying after every 503."""
         account = self.network.account("bank-a").hex()
         while not pay_task.done() or self.paid.keys() - self.confirmed:
-            await asyncio.sleep(0.05)  # paces the load
+            await asyncio.sleep(PAUSE_S)  # paces the load
             if not (pending_ids := [*(self.paid.keys() - self.confirmed)][:100]):
                 continue
             references = [
@@ -98,7 +101,7 @@ class Bank:
                 assert response.status in (200, 503), await response.text()
                 if response.status == 200 and int(response.headers[HEIGHT_HEADER]) < min_height:
                     self.stale_reads.append((min_height, int(response.headers[HEIGHT_HEADER])))
-            await asyncio.sleep(0.05)  # paces the load
+            await asyncio.sleep(PAUSE_S)  # paces the load
 
     async def _consume_stream(self, books: aiohttp.ClientSession) -> None:
         """Consume the stream over a single connection for the whole test."""

@@ -9,6 +9,7 @@ import socket
 import ssl
 import subprocess
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -68,7 +69,7 @@ def certificate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ssl.SSLConte
 
 
 async def test_books_connect_to_requested_server_role(patroni_cluster: PatroniCluster) -> None:
-    ports = {server.name: server.port for server in patroni_cluster.list_servers()}
+    primary_port = patroni_cluster.find_primary_server().port
     for target_role, is_primary in (
         ("read-write", True),
         ("prefer-standby", False),
@@ -78,7 +79,7 @@ async def test_books_connect_to_requested_server_role(patroni_cluster: PatroniCl
             patroni_cluster.connection_url("tallystick", target_role), "any", {}
         )
         port = await connection.fetchval("select inet_server_port()")
-        assert (port == ports[patroni_cluster.find_primary()]) == is_primary
+        assert (port == primary_port) == is_primary
         sock = connection._transport.get_extra_info("socket")
         # The books service detects an unresponsive machine within ten seconds.
         assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 10_000
@@ -94,16 +95,16 @@ async def test_books_survive_database_server_crashes(
     with BooksProcess(network):
         bank = Bank(network, certificate)
         workload_task = asyncio.create_task(bank.run())
-        await wait_for_progress(bank, workload_task)
+        await wait_for_progress(bank, workload_task, patroni_cluster)
         await asyncio.to_thread(crash_primary_ahead_of_replicas, patroni_cluster)
-        await wait_for_progress(bank, workload_task)
+        await wait_for_progress(bank, workload_task, patroni_cluster)
         await asyncio.to_thread(
             patroni.crash_machine, "replica", patroni_cluster.kept
         )  # the last replica
-        await wait_for_progress(bank, workload_task)
+        await wait_for_progress(bank, workload_task, patroni_cluster)
         await asyncio.to_thread(restart_beside_zombie, patroni_cluster)
         await asyncio.to_thread(patroni.crash_machine, patroni.ETCD, patroni_cluster.kept)
-        await wait_for_progress(bank, workload_task)
+        await wait_for_progress(bank, workload_task, patroni_cluster)
         bank.stopping = True
         await workload_task
         assert bank.streamed_ids == [*bank.paid]
@@ -140,19 +141,16 @@ async def assert_database_complete(
 
 def crash_primary_ahead_of_replicas(cluster: PatroniCluster) -> None:
     """Kill the primary while it has blocks that no replica has received."""
-    primary = next(
-        server for server in cluster.list_servers() if server.name == cluster.find_primary()
-    )
+    primary = cluster.find_primary_server()
     replicas = [server for server in cluster.list_servers() if server != primary]
-    receiver_pids = [
-        int(server.execute_sql("select pid from pg_stat_wal_receiver")) for server in replicas
-    ]
+    query = "select pid from pg_stat_wal_receiver where status = 'streaming'"
+    receiver_pids = [int(wait_until(partial(server.execute_sql, query))) for server in replicas]
     for pid in receiver_pids:
         os.kill(pid, signal.SIGSTOP)
     replica_height = max(int(server.execute_sql(HEIGHT_QUERY, "books")) for server in replicas)
     wait_until(
         lambda: int(primary.execute_sql(HEIGHT_QUERY, "books")) > replica_height + 2,
-        "no blocks are written",
+        partial(cluster.describe_failure, "no blocks are written"),
     )
     patroni.crash_machine("primary", cluster.kept)
     for pid in receiver_pids:
@@ -168,7 +166,9 @@ def restart_beside_zombie(cluster: PatroniCluster) -> None:
         patroni.start(cluster.kept)
 
 
-async def wait_for_progress(bank: Bank, workload_task: asyncio.Task[None]) -> None:
+async def wait_for_progress(
+    bank: Bank, workload_task: asyncio.Task[None], cluster: PatroniCluster
+) -> None:
     """Wait until payments made after this call have their references stored."""
     paid_count = len(bank.paid)
 
@@ -177,7 +177,13 @@ async def wait_for_progress(bank: Bank, workload_task: asyncio.Task[None]) -> No
             workload_task.result()
         return len(bank.confirmed) >= paid_count + 3
 
-    await wait_until_async(has_progressed)
+    def describe_stall() -> str:
+        return cluster.describe_failure(
+            f"payments went from {paid_count} to {len(bank.paid)}, "
+            f"and {len(bank.confirmed)} have their references"
+        )
+
+    await wait_until_async(has_progressed, describe_stall)
 
 
 async def wait_for_same_height(first: Database, second: Database, min_height: int) -> None:
