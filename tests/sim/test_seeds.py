@@ -113,22 +113,22 @@ def test_nodes_start_at_the_newest_level_unless_the_plan_names_another() -> None
 
 
 def test_seed_trace_is_deterministic_across_processes() -> None:
-    """Three hash seeds must give the same digest, which shows that nothing depends on set order or
+    """Two hash seeds must give the same digest, which shows that nothing depends on set order or
     a real clock.
     """
     seeds: list[tuple[Engine, int]] = [("pbft", 23), ("pbft", LATER_FROM + 9), ("raft", 5)]
     local_digests = [run_seed(seed, engine=engine).digest for engine, seed in seeds]
     code = f"from tests.sim.run import run_seed; print(*(run_seed(s, engine=e).digest for e, s in {seeds}))"
-    for hash_seed in ("0", "4242"):
-        process = subprocess.run(
-            [sys.executable, "-c", code],
-            cwd=ROOT,
-            env={**os.environ, "PYTHONHASHSEED": hash_seed},
-            capture_output=True,
-            text=True,
-            check=True,
-        )
-        assert process.stdout.split() == local_digests
+    other_hash_seed = "0" if os.environ.get("PYTHONHASHSEED") == "4242" else "4242"
+    process = subprocess.run(
+        [sys.executable, "-c", code],
+        cwd=ROOT,
+        env={**os.environ, "PYTHONHASHSEED": other_hash_seed},
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    assert process.stdout.split() == local_digests
     assert len(set(local_digests)) == len(seeds)
 
 

@@ -17,6 +17,7 @@ The state space is small for three reasons:
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import NamedTuple, TypeAlias
 
 Log: TypeAlias = tuple[int, ...]
@@ -302,12 +303,15 @@ class RaftModel:
         """Return the state with its interchangeable validators sorted by their history. A tie may
         leave duplicate states, which only costs time.
         """
-        order = sorted(range(self.members), key=lambda node: _member_sort_key(state, node))
-        return state if order == sorted(order) else _permute_members(state, order)
+        keys = list(zip(state.members, *map(_list_sort_keys, state.terms), strict=True))
+        order = sorted(range(self.members), key=keys.__getitem__)
+        return state if order == sorted(order) else _permute_members(state, tuple(order))
 
 
-def _member_sort_key(state: State, node: int) -> tuple[object, ...]:
-    per_term = tuple(
+@lru_cache(maxsize=65_536)
+def _list_sort_keys(history: TermHistory) -> tuple[tuple[object, ...], ...]:
+    """Return each validator's part in one term. Many states share a term's history."""
+    return tuple(
         (
             history.asks[node] or (-1, -1),
             history.leader == node,
@@ -316,26 +320,27 @@ def _member_sort_key(state: State, node: int) -> tuple[object, ...]:
             node in history.votes[node],
             sum(node in votes for votes in history.votes),
         )
-        for history in state.terms
+        for node in range(len(history.asks))
     )
-    return state.members[node], per_term
 
 
 def _replace_at(row: tuple, index: int, value: object) -> tuple:  # type: ignore[type-arg]
     return (*row[:index], value, *row[index + 1 :])
 
 
-def _permute_members(state: State, order: list[int]) -> State:
+@lru_cache(maxsize=65_536)
+def _permute_history(history: TermHistory, order: tuple[int, ...]) -> TermHistory:
     new_ids = {old: new for new, old in enumerate(order)}
-    terms = tuple(
-        TermHistory(
-            tuple(history.asks[old] for old in order),
-            tuple(tuple(sorted(new_ids[node] for node in history.votes[old])) for old in order),
-            None if history.leader is None else new_ids[history.leader],
-            history.log,
-            history.commit,
-            tuple(history.matches[old] for old in order) if history.matches else (),
-        )
-        for history in state.terms
+    return TermHistory(
+        tuple(history.asks[old] for old in order),
+        tuple(tuple(sorted(new_ids[node] for node in history.votes[old])) for old in order),
+        None if history.leader is None else new_ids[history.leader],
+        history.log,
+        history.commit,
+        tuple(history.matches[old] for old in order) if history.matches else (),
     )
+
+
+def _permute_members(state: State, order: tuple[int, ...]) -> State:
+    terms = tuple(_permute_history(history, order) for history in state.terms)
     return State(tuple(state.members[old] for old in order), terms, state.settled)
