@@ -44,8 +44,8 @@ CONNECTIONS = Rate(1, 8)
 """Established connections. Each makes the node send the peer its pending transactions."""
 
 OVERHEAD_MS = Rate(150, 500)
-"""Time spent on frames that give the node nothing to store or verify, such as requests, duplicates
-and unrequested responses. Their sizes say little about their cost.
+"""Time spent on the parts of frames that the node neither stores nor verifies, such as requests,
+duplicates and unrequested responses. Their sizes say little about their cost.
 """
 
 FRAME_OVERHEAD_MS_MAX = 50
@@ -70,7 +70,7 @@ class TokenBucket:
         self._tokens = float(rate.burst)
         self._refilled_at_ms = now_ms
 
-    def spend(self, amount: int, now_ms: int) -> int:
+    def spend(self, amount: float, now_ms: int) -> int:
         """Consume `amount` tokens, and return the milliseconds to wait (0 unless in debt)."""
         tokens, rate = self._tokens, self._rate
         if now_ms > self._refilled_at_ms:
@@ -112,7 +112,7 @@ class PeerBudget:
         byte_bucket, frame_bucket = self._buckets[channel]
         return max(byte_bucket.spend(size, now_ms), frame_bucket.spend(frames, now_ms))
 
-    def charge_overhead(self, elapsed_ms: int, now_ms: int) -> int:
+    def charge_overhead(self, elapsed_ms: float, now_ms: int) -> int:
         """Charge a frame to `OVERHEAD_MS`, and return the milliseconds to pause reading."""
         return self._overhead.spend(min(elapsed_ms, FRAME_OVERHEAD_MS_MAX), now_ms)
 

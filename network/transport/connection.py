@@ -55,8 +55,8 @@ class PeerSink(Protocol):
 
     def on_peer_down(self, peer: NodeId) -> None: ...
 
-    def on_frame(self, peer: NodeId, frame: bytes) -> bool:
-        """Handle a frame, and return whether it gave the node anything to store or verify."""
+    def on_frame(self, peer: NodeId, frame: bytes) -> float:
+        """Handle a frame, and return the fraction of it that the node stores or verifies."""
 
 
 class HelloRefused(Exception):
@@ -177,10 +177,10 @@ class PeerConnection:
                 self.record_invalid_message(frame_error)
                 continue
             wait_ms = self._budget.spend(_CHANNELS_BY_NUMBER[frame[0]], 1, len(frame), started_ms)
-            is_productive = self._sink.on_frame(self.peer, frame)
+            useful_fraction = self._sink.on_frame(self.peer, frame)
             now_ms = self._clock()
-            if not is_productive and now_ms > started_ms:
-                wait_ms = max(wait_ms, self._budget.charge_overhead(now_ms - started_ms, now_ms))
+            if overhead_ms := (now_ms - started_ms) * (1 - useful_fraction):
+                wait_ms = max(wait_ms, self._budget.charge_overhead(overhead_ms, now_ms))
             self._busy_ms += now_ms - started_ms
             started_ms = now_ms
             if wait_ms or self._busy_ms >= READ_SLICE_MS:

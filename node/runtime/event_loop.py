@@ -57,6 +57,7 @@ from tallystick.node.runtime.crash_report import (
     write_with_timeout,
 )
 from tallystick.node.runtime.disk_writer import BatchWriter, GroupCommit
+from tallystick.node.runtime.frame_credit import WRITE_CREDIT_BYTES, compute_useful_fraction
 from tallystick.node.runtime.leadership import Leadership
 from tallystick.node.runtime.peer_requests import HistoryRequests, is_history_request
 from tallystick.node.runtime.scheduler import Scheduler
@@ -189,8 +190,8 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self.may_restart = False
         """Whether the cause of a halt lies outside the node, so that a restart is safe."""
         self._pending: deque[_PendingBatch] = deque()
-        self._job_count = 0
-        """How many writes and verifications the core has requested."""
+        self._useful_bytes = 0
+        """The size of the writes and verifications that the latest frame has led to."""
         self._tokens = count(1)
         self._submissions = Submissions(self._handle_event, self._tokens)
         self.leadership = Leadership(
@@ -246,16 +247,16 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
     def on_peer_down(self, peer: NodeId) -> None:
         self._handle_event(PeerDown(peer))
 
-    def on_frame(self, peer: NodeId, frame: bytes) -> bool:
+    def on_frame(self, peer: NodeId, frame: bytes) -> float:
         """Handle a message from a peer immediately, unless it is a request that takes turns. Return
-        whether it led to a write or to a verification of transactions.
+        the fraction of it that led to a write or to a verification of transactions.
         """
         if is_history_request(frame):
             self._history_requests.put(peer, frame)
-            return False
-        job_count = self._job_count
+            return 0
+        self._useful_bytes = 0
         self._handle_event(PeerFrame(peer, frame))
-        return self._job_count > job_count
+        return compute_useful_fraction(frame, self._useful_bytes)
 
     async def submit(
         self,
@@ -364,7 +365,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
 
     def _enqueue_batch(self, batch: DiskBatch, held_messages: Sequence[Outgoing]) -> None:
         self._pending.append(_PendingBatch(batch.token, list(held_messages)))
-        self._job_count += 1
+        self._useful_bytes += WRITE_CREDIT_BYTES
         self._writer.enqueue(batch)
 
     def _on_written(self, commit: GroupCommit) -> None:
@@ -396,7 +397,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
             case SendNow(to, frame):
                 self._network.send(to, frame, promise=False)
             case CheckBodies():
-                self._job_count += 1
+                self._useful_bytes += sum(map(len, outgoing.bodies))
                 self._checks.put(outgoing)
             case Reply(token, answers):
                 self._submissions.reply(token, answers)

@@ -12,8 +12,10 @@ from tallystick.node.core.events import PeerFrame
 from tests.shell.fakes import A, DriverHarness
 from tests.shell.virtual_time import run_until_complete
 
+NEW_TRANSACTION = Effects(immediate=(CheckBodies(1, (bytes(300),), (b"x",)),))
 
-def measure_pause_ms(tmp_path, effects, frame_count, cost_ms):
+
+def measure_pause_ms(tmp_path, effects, frame_count, cost_ms, size=300):
     """Deliver frames that each take `cost_ms`, and return for how long the reader paused."""
     costs_ms = []
 
@@ -30,7 +32,8 @@ def measure_pause_ms(tmp_path, effects, frame_count, cost_ms):
         await harness.driver.start()
         started_ms = read_clock_ms()
         connection = PeerConnection(None, A, harness.driver, PeerBudget(started_ms), read_clock_ms)
-        await connection._deliver_frames(pack_frames([pack(Channel.BODIES, b"x")] * frame_count))
+        for _ in range(frame_count):
+            await connection._deliver_frames(pack_frames([pack(Channel.BODIES, bytes(size))]))
         assert len(costs_ms) == frame_count
         pause_ms = read_clock_ms() - started_ms - sum(costs_ms)
         await harness.driver.stop()
@@ -47,12 +50,14 @@ def test_ignored_frames_and_requests_get_a_fixed_share(tmp_path, effects):
     assert allowance_ms == pytest.approx(2_000, rel=0.01)
 
 
-@pytest.mark.parametrize(
-    "effects",
-    [Effects(DiskBatch(1, {b"k": b"v"})), Effects(immediate=(CheckBodies(1, (b"x",), (b"x",)),))],
-)
+@pytest.mark.parametrize("effects", [Effects(DiskBatch(1, {b"k": b"v"})), NEW_TRANSACTION])
 def test_blocks_and_new_transactions_are_not_charged(tmp_path, effects):
     assert measure_pause_ms(tmp_path, effects, frame_count=30, cost_ms=50) == 0
+
+
+@pytest.mark.parametrize("effects", [Effects(DiskBatch(1, {b"k": b"v"})), NEW_TRANSACTION])
+def test_junk_around_a_new_transaction_is_charged(tmp_path, effects):
+    assert measure_pause_ms(tmp_path, effects, frame_count=100, cost_ms=20, size=100_000) > 7_500
 
 
 def test_suspension_of_the_process_does_not_delay_the_peer(tmp_path):
