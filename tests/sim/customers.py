@@ -3,6 +3,7 @@ others that fill the bank's quota.
 """
 
 from functools import partial
+from math import ceil
 
 from msgspec.structs import replace
 
@@ -11,6 +12,7 @@ from tallystick.network.wire.transactions import Issue, OpenAccount
 from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.node.core.events import Wait
+from tallystick.node.core.mempool import bank_quota
 from tests.ledger_actions import TransactionBuilders, limit_row
 from tests.sim.checkers import require
 from tests.sim.crypto import derive_spend_public_key
@@ -20,6 +22,11 @@ BANK, SCREENED_TIER, FLOODER_COUNT = 1, 1, 8
 INSTANT_MS = 8_000 - 300
 """What remains of an instant payment's time once the payee's bank has accepted it."""
 PAYMENT_EVERY_MS, RETRY_MS = 700, 20
+
+FLOOD_PER_BLOCK = {"payments": 40, "declared work": 8, "undeclared work": 1}
+"""About how many transactions of each flood fill a scaled block."""
+FLOOD_BLOCK_MS = 1_000
+"""The spare half of the capacity is a block in 500 ms. Malicious leaders waste up to half of it."""
 
 LARGE_ACCOUNTS = [bytes([number]) * 20 for number in range(1, 13)]
 """Accounts with 64 balances each. Loading all of them takes a whole scaled budget."""
@@ -139,20 +146,30 @@ class Customers(TransactionBuilders):
         world.submit(host, (encode(transaction),), Wait.FINAL, on_reply)
 
     def keep_flooding(self, strategy):
-        """Fill the bank's quota at every honest validator. The flood itself has no bound."""
+        """Fill the bank's quota at every honest validator.
+
+        That exceeds half of the load, so the flood's own bound grows by the blocks that it fills.
+        """
         world = self.world
         if strategy.customer_flood == "nothing" or world.now_ms >= world.plan.chaos_ms:
             return
-        world.waiting.flooders.update(self.flooders)
+        backlog = len(world.honest_hosts) * bank_quota.BANK_WAITING_MAX
+        block_count = ceil(backlog / FLOOD_PER_BLOCK[strategy.customer_flood])
+        world.waiting.overload_ms = block_count * FLOOD_BLOCK_MS
         for host in world.honest_hosts:
-            count = host.core.pool.remaining_bank_capacity(BANK)
+            count = host.core.pool.bank_quotas.count_free_places(BANK)
             senders = self.clients.rng.choices(self.flooders[: strategy.customer_count], k=count)
             raws = tuple(
-                encode(self._make_flood(each, strategy.customer_flood)) for each in senders
+                encode(self._make_flood(sender, strategy.customer_flood)) for sender in senders
             )
             if raws:
-                world.submit(host, raws, Wait.RECEIVED, lambda _: None)
+                self.open_count += 1
+                world.submit(host, raws, Wait.FINAL, self._close_flood)
+        world.waiting.overload_ms = 0
         world.schedule(strategy.customer_every_ms, lambda: self.keep_flooding(strategy))
+
+    def _close_flood(self, _answers):
+        self.open_count -= 1
 
     def _make_flood(self, sender, kind):
         if kind == "payments":

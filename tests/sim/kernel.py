@@ -61,7 +61,11 @@ from tests.sim.checkers.epochs import BallotsByEpoch, EpochChecker, VotesByEpoch
 from tests.sim.checkers.history import HistoryChecker
 from tests.sim.checkers.set_back import RollbackChecker
 from tests.sim.checkers.votes import PbftVoteChecker
-from tests.sim.checkers.waiting import WaitingTimeChecker, compute_recovery_ms_max
+from tests.sim.checkers.waiting import (
+    WaitingTimeChecker,
+    compute_recovery_ms_max,
+    compute_wait_ms_max,
+)
 from tests.sim.clock import Clock
 from tests.sim.crypto import CachingBodyChecker, Signer, VoteKeys
 from tests.sim.disk import PendingWrite, PowerLost, SimDisk
@@ -119,7 +123,7 @@ class Kernel(Timeline):
         self.clients = ClientChecker(chain_id, self.keys, self.bodies, self.chain)
         self.history = HistoryChecker(self.chain.model)
         self.holders = AcknowledgementChecker(self.bodies, self.chain.model)
-        self.waiting = WaitingTimeChecker(compute_recovery_ms_max(plan))
+        self.waiting = WaitingTimeChecker(compute_wait_ms_max(plan), compute_recovery_ms_max(plan))
         self.on_trace: Callable[[Host, TraceEvent], None] | None = None
         self.trace_counts: dict[str, int] = {}
         self.halts = 0

@@ -10,10 +10,10 @@ from unittest.mock import patch
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Issue
 from tallystick.node.core.events import BodiesChecked, Wait
-from tallystick.node.core.mempool import forward_filter, pool, resending
+from tallystick.node.core.mempool import bank_quota, forward_filter, pool, resending
 from tallystick.node.core.proposals import leader_monitor
 from tests.sim.checkers import require
-from tests.sim.checkers.waiting import compute_wait_ms_max
+from tests.sim.checkers.waiting import compute_recovery_ms_max
 from tests.sim.customers import Customers
 from tests.sim.previous_release import run_previous_release
 from tests.sim.strategists import Strategist
@@ -27,7 +27,7 @@ BOUNDED_DELAY_MS_MAX = 4_000
 
 SIZE_LIMITS = (
     (pool, "OWN_WAITING_MAX"),
-    (pool, "BANK_WAITING_MAX"),
+    (bank_quota, "BANK_WAITING_MAX"),
     (pool, "PEER_PENDING_MAX"),
     (resending, "RESEND_TRANSACTIONS_MAX"),
     (resending, "RESEND_COUNT"),
@@ -78,8 +78,11 @@ class LatencyDriver:
     def _run(self) -> None:
         world, plan = self.world, self.plan
         world.waiting.stable_since_ms = 0
-        if not plan.previous_release:
-            world.waiting.wait_ms_max = compute_wait_ms_max(world.plan) + plan.gap_ms
+        world.waiting.recovery_ms_max = 0
+        if plan.gap_ms:
+            world.waiting.recovery_ms_max = WARM_UP_MS + plan.gap_ms + world.waiting.wait_ms_max
+        if plan.previous_release:
+            world.waiting.wait_ms_max = compute_recovery_ms_max(world.plan)
         if delay_ms := plan.link_ms + plan.disk_ms:
             # A payment may just miss the blocks that end a pause.
             world.waiting.wait_ms_max = self._compute_pause_ms_max() + 10 * delay_ms
@@ -97,8 +100,8 @@ class LatencyDriver:
         world.run(WARM_UP_MS)
         self._begin_fault()
         world.run(world.plan.chaos_ms)
-        # `world.waiting` checks each wait meanwhile, but a customer needs several in a row.
-        end_ms = world.now_ms + world.waiting.wait_ms_max + 60_000
+        # `world.waiting` checks each wait meanwhile, but floods and series of payments take longer.
+        end_ms = world.now_ms + world.waiting.wait_ms_max + 120_000
         while self._open_count or self.customers.open_count:
             require(world.now_ms < end_ms, "I14", "some payments never became final")
             world.run(world.now_ms + 100)
@@ -226,8 +229,10 @@ class LatencyDriver:
         if self.plan.is_overloaded or self.plan.previous_release:
             return
         if not hostile and not self.plan.execution_ms:
-            require(report.views == 0, "I14", "an honest network with room changed its leader")
-        elif len(hostile) == 1 and self.plan.strategy.customer_flood == "nothing":
+            require(
+                report.views == 0, "I14", "an honest network with spare capacity changed its leader"
+            )
+        elif len(hostile) == 1:
             count = report.expired_count
             require(not count, "I14", f"{count} screened instant payments expired")
         if hostile and 0 not in hostile and not report.views and not self.plan.has_customers:

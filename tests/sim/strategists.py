@@ -104,7 +104,7 @@ class Strategist:
         strategy, world = self.strategy, self.world
         if to not in self.honest:
             return [frame]
-        if to in self._list_starved():
+        if to in self._list_starved_nodes():
             return []
         if frame[0] == Channel.CONSENSUS:
             message = MESSAGE.decode(frame[1:])
@@ -121,7 +121,7 @@ class Strategist:
         world.schedule(strategy.lag_ms, lambda: world.send_as_byzantine(self.node, to, frame))
         return []
 
-    def _list_starved(self):
+    def _list_starved_nodes(self):
         plan, candidates = self.world.plan, self.honest[::-1]
         if self.strategy.starves_successor:
             candidates.sort(key=lambda node: (node - max(plan.hostile)) % plan.members)

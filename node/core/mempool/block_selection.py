@@ -1,4 +1,4 @@
-"""Shares a block's room between banks, and each bank's part between its accounts (fair queueing).
+"""Shares a block's space between banks, and each bank's part between its accounts (fair queueing).
 
 The order does not depend on whom this leader has served before, because an overloaded network
 changes its leader every few blocks. It is a local policy, which followers do not check.

@@ -26,14 +26,11 @@ from tallystick.node.core.mempool.attached_payments import (
     encode_attached_messages,
 )
 from tallystick.node.core.mempool.availability_acks import build_accepted_response
+from tallystick.node.core.mempool.bank_quota import BANK_FULL_MESSAGE, BankAllowance
 from tallystick.node.core.mempool.copy_limit import find_surplus_copies
 from tallystick.node.core.mempool.durable_batches import Batches
 from tallystick.node.core.mempool.pending_upgrades import explain_readiness_error
-from tallystick.node.core.mempool.pool import (
-    BANK_FULL_MESSAGE,
-    FREE_CAPACITY_MIN,
-    PendingTransaction,
-)
+from tallystick.node.core.mempool.pool import FREE_CAPACITY_MIN, PendingTransaction
 from tallystick.node.core.mempool.prechecks import (
     explain_clock_skew,
     explain_wrong_keys,
@@ -101,10 +98,11 @@ class ClientIntake:
             if submit.attached_count:
                 attested = zip(positions[-submit.attached_count :], ids[start:], strict=False)
                 attestations.update(attested)
-        capacity = bank_capacity = self.remaining_capacity
+        capacity = self.remaining_capacity
+        allowance = None
         if participant is not None:
             checking_count = self._checking_by_bank.get(participant, 0)
-            bank_capacity = max(0, pool.remaining_bank_capacity(participant) - checking_count)
+            allowance = BankAllowance(pool.bank_quotas, participant, checking_count)
         new_indexes: list[int] = []
         pending_ids = pool.filter_pending(ids)
         for index, (raw, body_id) in enumerate(zip(raw_bodies, ids, strict=True)):
@@ -116,7 +114,7 @@ class ClientIntake:
                     self._report_progress(body_id, *positions[index], now_ms)
             elif len(new_indexes) >= capacity:
                 self._refuse(*positions[index], body_id, RejectReason.OVERLOADED)
-            elif len(new_indexes) >= bank_capacity:
+            elif allowance is not None and not allowance.take_unverified_place(raw):
                 self._refuse(
                     *positions[index], body_id, RejectReason.QUOTA_SPENT, BANK_FULL_MESSAGE
                 )
@@ -171,17 +169,11 @@ class ClientIntake:
         new_transactions: dict[BodyId, PendingTransaction] = {}
         attached: dict[BodyId, BodyId] = {}
         may_attach = bool(origin.attestations) and allows_attached_payments(batches.ledger)
-        count_by_bank: dict[int, int] = {}
+        allowances: dict[int, BankAllowance] = {}
         results = self._evaluate_transactions(origin, check_results, now_ms)
         for (token, index), evaluation in zip(origin.positions, results, strict=True):
             result = evaluation
             body_id = result.body_id if isinstance(result, Answer) else result.body.body_id
-            if (
-                isinstance(result, PendingTransaction)
-                and origin.participant is None  # otherwise capacity was already reserved
-                and count_by_bank.get(result.bank, 0) >= pool.remaining_bank_capacity(result.bank)
-            ):
-                result = Answer("refused", body_id, RejectReason.QUOTA_SPENT, BANK_FULL_MESSAGE)
             attestation = origin.attestations.get((token, index)) if origin.attestations else None
             if attestation and not (
                 may_attach and (attestation in new_transactions or attestation in pool)
@@ -190,15 +182,19 @@ class ClientIntake:
             if isinstance(result, Answer):
                 submissions.update_status(token, index, result)
                 continue
-            submissions.subscribe(body_id, token, index)
-            if body_id in pool:
-                if not attestation:
-                    self._report_progress(body_id, token, index, now_ms)
-            elif body_id not in new_transactions:
+            is_pending = body_id in pool
+            if not is_pending and body_id not in new_transactions:
+                if result.bank not in allowances:
+                    allowances[result.bank] = BankAllowance(pool.bank_quotas, result.bank)
+                if not allowances[result.bank].take_place(result.body.transaction.account):
+                    self._refuse(token, index, body_id, RejectReason.QUOTA_SPENT, BANK_FULL_MESSAGE)
+                    continue
                 new_transactions[body_id] = result
-                count_by_bank[result.bank] = count_by_bank.get(result.bank, 0) + 1
                 if attestation:
                     attached[body_id] = attestation
+            submissions.subscribe(body_id, token, index)
+            if is_pending and not attestation:
+                self._report_progress(body_id, token, index, now_ms)
         if attached:
             # They are sent first, because the leader proposes the attestations on arrival.
             arrivals = [new_transactions.pop(body_id) for body_id in attached]

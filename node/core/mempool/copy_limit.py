@@ -30,8 +30,8 @@ def find_surplus_copies(
 ) -> set[BodyId]:
     """Return the arrivals that already have `COPIES_MAX` copies, pending or earlier in `bodies`.
 
-    A copy counts only against those that are no more likely to settle. A wrongly signed one, or one
-    that waits for an attestation, thus never displaces the real payment. `attached_ids` are the
+    A copy counts only against those that are at most as likely to settle. A wrongly signed one, or
+    one that waits for an attestation, thus never displaces the real payment. `attached_ids` are the
     arrivals that wait for one.
     """
     digests = {body.digest for body in bodies}

@@ -20,6 +20,7 @@ from tallystick.network.wire.bounds import TIME_MS_MAX
 from tallystick.network.wire.ids import BodyId, NodeId
 from tallystick.network.wire.transactions import RaiseLevel
 from tallystick.node.core.events import CheckedBody
+from tallystick.node.core.mempool.bank_quota import BankQuotas
 from tallystick.node.core.mempool.block_selection import fill_block, order_fairly
 from tallystick.node.core.mempool.work_estimates import WorkEstimates
 
@@ -28,15 +29,6 @@ OWN_WAITING_MAX = 1_500
 verified. Four nodes together hold about one second of the network's peak throughput; a higher limit
 would only add latency.
 """
-
-BANK_WAITING_MAX = OWN_WAITING_MAX * 4 // 5
-"""The same limit for a single bank, set lower so that capacity always remains for other banks."""
-
-BANK_FULL_MESSAGE = (
-    f"This bank has reached the limit of {BANK_WAITING_MAX} pending transactions on this node. "
-    "Submit the rest after some have been ordered."
-)
-"""The error message for a transaction that exceeds `BANK_WAITING_MAX`."""
 
 FREE_CAPACITY_MIN = OWN_WAITING_MAX // 8
 """With less free capacity than this, the node reports that it is full. Parsing a large request is
@@ -106,7 +98,7 @@ class Mempool:
     time.
     """
     _count_by_entry_node: dict[NodeId, int] = field(default_factory=dict)
-    _own_count_by_bank: dict[int, int] = field(default_factory=dict)
+    bank_quotas: BankQuotas = field(default_factory=BankQuotas)
     _keys: set[bytes] = field(default_factory=set)
     """The account ‖ id of every pending transaction. There may be fewer keys than transactions,
     because one digest can be pending in several encodings, signed twice or with the wrong keys.
@@ -195,16 +187,11 @@ class Mempool:
 
     def remaining_capacity(self, entry_node: NodeId) -> int:
         """Return how many more transactions the mempool will accept from the given validator before
-        that validator's quota is full.
+        that validator's quota is full. A bank's reserve takes nothing from the other banks.
         """
-        limit = OWN_WAITING_MAX if entry_node == self.node_id else PEER_PENDING_MAX
+        is_own = entry_node == self.node_id
+        limit = OWN_WAITING_MAX + self.bank_quotas.count_reserved() if is_own else PEER_PENDING_MAX
         return max(0, limit - self._count_by_entry_node.get(entry_node, 0))
-
-    def remaining_bank_capacity(self, bank: int) -> int:
-        """Return how many more pending transactions this node accepts from the clients of
-        `bank`.
-        """
-        return max(0, BANK_WAITING_MAX - self._own_count_by_bank.get(bank, 0))
 
     def add(
         self, *arrivals: PendingTransaction, latest_deadline_ms: int = TIME_MS_MAX
@@ -244,8 +231,8 @@ class Mempool:
         previous_count = self._count_by_entry_node.get(entry_node, 0)
         self._count_by_entry_node[entry_node] = previous_count + len(new_transactions)
         if entry_node == self.node_id:
-            for bank in map(self.bank, new_transactions):
-                self._own_count_by_bank[bank] = self._own_count_by_bank.get(bank, 0) + 1
+            for pending in new_transactions:
+                self.bank_quotas.add(self.bank(pending), pending.body.transaction.account)
         return new_by_id.keys()
 
     def _defer_unsupported(self, new_by_id: Mapping[BodyId, PendingTransaction]) -> None:
@@ -330,8 +317,8 @@ class Mempool:
         arrival.
         """
         if pending.entry == self.node_id:
-            self._own_count_by_bank[pending.bank] -= 1
-            self._own_count_by_bank[bank] = self._own_count_by_bank.get(bank, 0) + 1
+            self.bank_quotas.remove(pending.bank, pending.body.transaction.account)
+            self.bank_quotas.add(bank, pending.body.transaction.account)
         pending.bank = bank
         self._bank_transaction, self._only_junk_up_to = None, 0
 
@@ -559,7 +546,7 @@ class Mempool:
         for pending in removed:
             count_by_entry_node[pending.entry] -= 1
             if pending.entry == own_id:
-                self._own_count_by_bank[pending.bank] -= 1
+                self.bank_quotas.remove(pending.bank, pending.body.transaction.account)
             copy_ids = self._ids_by_digest.pop(pending.body.digest, ())
             if len(copy_ids) > 1 and (kept_ids := [key for key in copy_ids if key in self]):
                 self._ids_by_digest[pending.body.digest] = tuple(kept_ids)

@@ -236,14 +236,14 @@ class ProposalValidator:
         block_hash = request.block.link
         layer = self.ledger.layers[block_hash]
         if not request.fresh:
-            self._mark_chain_proposed(block_hash)
+            self._mark_proposed_transactions(block_hash)
         is_complete = len(get_block_content(request.block).ids) == 32 * len(layer.bodies)
         complete_block = None if is_complete else encode_block(layer.to_block_data())
         return BlockValidated(
             request.view, block_hash, ValidationResult.AGREE, block_hash, complete_block
         )
 
-    def _mark_chain_proposed(self, block_hash: Link) -> None:
+    def _mark_proposed_transactions(self, block_hash: Link) -> None:
         """Mark the transactions of a carried-over block and its non-final ancestors as proposed.
         They would otherwise take up the room in the new leader's first blocks.
         """

@@ -1,6 +1,6 @@
 """Checks how long each transaction waits at the honest validator that accepted it (I14).
 
-The bound applies once the faults have ended. Malicious validators stay active.
+The bound applies once the validators have recovered from the faults. Malicious ones stay active.
 """
 
 from collections import deque
@@ -33,34 +33,35 @@ def compute_recovery_ms_max(plan: Plan) -> int:
 @dataclass(slots=True)
 class WaitingTimeChecker:
     wait_ms_max: int
+    recovery_ms_max: int
+    """No transaction is due until this long after the faults have ended."""
     stable_since_ms: int | None = None
-    flooders: set[bytes] = field(default_factory=set)
-    """Accounts that overload the network. Their own transactions may wait."""
-    _submitted: deque[tuple[int, Host, BodyId]] = field(default_factory=deque)
+    overload_ms: int = 0
+    """The additional time for what is submitted now, if it exceeds the load of the promise."""
+    _submitted: dict[int, deque[tuple[int, Host, BodyId]]] = field(default_factory=dict)
+    """By additional time."""
 
     def on_submitted(self, host: Host, body_id: BodyId, now_ms: int) -> None:
-        self._submitted.append((now_ms, host, body_id))
+        self._submitted.setdefault(self.overload_ms, deque()).append((now_ms, host, body_id))
 
     def check(self, now_ms: int) -> None:
-        cutoff_ms = now_ms - self.wait_ms_max
-        if self.stable_since_ms is None or cutoff_ms <= self.stable_since_ms:
+        if self.stable_since_ms is None or now_ms <= self.stable_since_ms + self.recovery_ms_max:
             return
-        while self._submitted and self._submitted[0][0] < cutoff_ms:
-            submitted_ms, host, body_id = self._submitted.popleft()
-            require(
-                not _is_waiting(host, body_id, self.flooders),
-                "I14",
-                f"a payment submitted to {host.name} at {submitted_ms} still waits at {now_ms}",
-            )
+        for overload_ms, queue in self._submitted.items():
+            while queue and queue[0][0] + self.wait_ms_max + overload_ms < now_ms:
+                submitted_ms, host, body_id = queue.popleft()
+                require(
+                    not _is_waiting(host, body_id),
+                    "I14",
+                    f"a payment submitted to {host.name} at {submitted_ms} still waits at {now_ms}",
+                )
 
 
-def _is_waiting(host: Host, body_id: BodyId, flooders: set[bytes]) -> bool:
+def _is_waiting(host: Host, body_id: BodyId) -> bool:
     core = host.core
     if not (host.honest and isinstance(core, Replica) and core.is_voter):
         return False
     pending = core.pool.get(body_id)
     if pending is None or body_id in core.pool.deferred:
-        return False
-    if pending.body.transaction.account in flooders:
         return False
     return core.pool.look_up_bank(pending.body) != UNKNOWN_BANK

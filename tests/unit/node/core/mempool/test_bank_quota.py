@@ -1,9 +1,10 @@
-"""Regression tests that a validator cannot use up another bank's share of a block with forged
-transactions.
-"""
+"""Neither forged transactions nor one busy account use up a bank's share of blocks and mempools."""
 
+import pytest
 from msgspec.structs import replace
 
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.core.mempool.bank_quota import BANK_WAITING_MAX, BankAllowance, BankQuotas
 from tallystick.node.core.messages import Forward
 from tests.unit.node.core.replica_network import STEADY, ReplicaNetwork
 
@@ -57,3 +58,26 @@ def test_forged_copies_do_not_delay_genuine_payment() -> None:
     (answer,) = network.replies[token]
     assert answer.height is not None
     assert answer.height - start_height <= 3, answer.height - start_height
+
+
+def test_each_further_account_gets_half_of_the_remaining_reserve() -> None:
+    allowance = BankAllowance(BankQuotas(), 0)
+    counts = [sum(map(allowance.take_place, [bytes([number])] * 2_000)) for number in range(10)]
+    assert counts == [BANK_WAITING_MAX, 100, 50, 25, 13, 6, 3, 2, 1, 0]
+
+
+@pytest.mark.parametrize("has_bank_token", [True, False])
+@pytest.mark.parametrize("is_flooder", [True, False])
+def test_full_quota_refuses_only_the_account_that_filled_it(has_bank_token, is_flooder) -> None:
+    network = ReplicaNetwork()
+    replica, draft = network.get_replica(1), network.transfer()
+    bank, quotas = replica.ledger.account(draft.account).participant, replica.pool.bank_quotas
+    flooder = draft.account if is_flooder else bytes(20)
+    for _ in range(BANK_WAITING_MAX):
+        quotas.add(bank, flooder)
+    token = network.submit(1, network.sign(draft, 0), participant=bank if has_bank_token else None)
+    network.advance_time(500)
+    (answer,) = network.replies[token]
+    expected = ("refused", RejectReason.QUOTA_SPENT) if is_flooder else ("final", None)
+    assert (answer.state, answer.reason) == expected
+    assert quotas.count_by_account == {flooder: BANK_WAITING_MAX}

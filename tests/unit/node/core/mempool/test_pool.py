@@ -10,9 +10,9 @@ from tallystick.contracts.execution_cost import work_of
 from tallystick.network.wire.ids import BodyId, NodeId
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.events import CheckedBody
+from tallystick.node.core.mempool.bank_quota import BANK_WAITING_MAX
 from tallystick.node.core.mempool.pool import (
     BANK_NOT_LOOKED_UP,
-    BANK_WAITING_MAX,
     FREE_CAPACITY_MIN,
     OWN_WAITING_MAX,
     PEER_PENDING_MAX,
@@ -170,10 +170,12 @@ def test_bank_limit_is_below_node_limit() -> None:
     pending = build_pending(7)
     pool.add(pending)
     pool.add(build_pending(7, PEER))
-    assert pool.remaining_bank_capacity(7) == BANK_WAITING_MAX - 1, "a peer's clients do not count"
+    assert pool.bank_quotas.count_free_places(7) == BANK_WAITING_MAX - 1, (
+        "a peer's clients do not count"
+    )
     assert BANK_WAITING_MAX < OWN_WAITING_MAX
     pool.remove([pending.body.body_id])
-    assert pool.remaining_bank_capacity(7) == BANK_WAITING_MAX
+    assert pool.bank_quotas.count_free_places(7) == BANK_WAITING_MAX
 
 
 def test_submission_above_pool_limit_is_overloaded() -> None:
@@ -298,7 +300,7 @@ def test_bank_lookup_is_lazy_and_happens_once() -> None:
     for transaction in (local, forwarded):
         pool.add(transaction)
     assert lookups == [local.body], "its bank's room is counted"
-    assert pool.remaining_bank_capacity(5) == BANK_WAITING_MAX - 1
+    assert pool.bank_quotas.count_free_places(5) == BANK_WAITING_MAX - 1
     assert pool._build_bank_queues()[5][0] is local
     assert list_banks(pool, pool.select_for_block(5, 10_000)) == [5, 5]
     assert lookups == [local.body, forwarded.body]

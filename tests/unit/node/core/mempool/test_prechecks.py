@@ -73,11 +73,11 @@ def test_reassigned_transaction_keeps_order_and_counts_toward_new_quota() -> Non
     first, second, third = (build_pending(bank) for bank in (1, 2, 1))
     for pending in (first, second, third):
         pool.add(pending)
-    capacity = pool.remaining_bank_capacity(1), pool.remaining_bank_capacity(2)
+    capacity = pool.bank_quotas.count_free_places(1), pool.bank_quotas.count_free_places(2)
     pool.reassign_bank(first, 2)
     pool.reassign_bank(first, 2)
     assert pool._build_bank_queues() == {1: [third], 2: [first, second]}
-    assert (pool.remaining_bank_capacity(1), pool.remaining_bank_capacity(2)) == (
+    assert (pool.bank_quotas.count_free_places(1), pool.bank_quotas.count_free_places(2)) == (
         capacity[0] + 1,
         capacity[1] - 1,
     )

@@ -5,7 +5,6 @@ import pytest
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.events import Submit, SubmitMany, Wait
-from tallystick.node.core.mempool import pool
 from tallystick.node.core.messages import Forward
 from tests.unit.node.core.replica_network import ReplicaNetwork
 
@@ -83,12 +82,15 @@ def test_each_request_is_checked_against_own_bank() -> None:
 
 @pytest.mark.parametrize(
     ("limit", "reason"),
-    [("OWN_WAITING_MAX", RejectReason.OVERLOADED), ("BANK_WAITING_MAX", RejectReason.QUOTA_SPENT)],
+    [
+        ("pool.OWN_WAITING_MAX", RejectReason.OVERLOADED),
+        ("bank_quota.BANK_WAITING_MAX", RejectReason.QUOTA_SPENT),
+    ],
 )
 def test_limits_apply_to_sum_of_requests(
     monkeypatch: pytest.MonkeyPatch, limit: str, reason: RejectReason
 ) -> None:
-    monkeypatch.setattr(pool, limit, 2)
+    monkeypatch.setattr(f"tallystick.node.core.mempool.{limit}", 2)
     network = ReplicaNetwork()
     tokens = submit_together(
         network, *[([network.pay()], Wait.FINAL, get_bank(network, 0)) for _ in range(3)]
