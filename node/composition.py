@@ -84,7 +84,7 @@ from tallystick.node.storage.guard_file import GuardFile
 from tallystick.node.surveyor import Surveyor
 from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.http.expiry_monitor import install_expiry_monitor
-from tallystick.server.http.https_server import ApiServer
+from tallystick.server.http.rationed_server import RationedApiServer
 from tallystick.server.http.version import installed_version
 from tallystick.server.process.log_setup import configure_logging
 from tallystick.server.process.supervisor import EXIT_DIED, EXIT_HALTED, Component, Supervisor
@@ -132,7 +132,7 @@ class Composed:
 class _Listener:
     """The HTTPS server and its configured address. `port` is set once the server has started."""
 
-    server: ApiServer
+    server: RationedApiServer
     host: str
     configured_port: int
     port: int = 0
@@ -428,7 +428,8 @@ class _SharedComponents:
         config = self.config
         register_state_metrics(dependencies, app)
         install_expiry_monitor(app, dependencies.registry, lambda: iter_node_expiries(self.config))
-        return _Listener(ApiServer(app, self._tls_context), config.api_host, config.api_port)
+        server = RationedApiServer(app, self._tls_context)
+        return _Listener(server, config.api_host, config.api_port)
 
     def assemble_node(
         self,

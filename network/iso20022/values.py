@@ -302,7 +302,7 @@ class AskedPayment:
     acceptance_time: str | None = None
     creditor_agent: Agent | None = None
     has_default_agent: bool = False
-    """Whether the instructing agent stands in for a debtor agent that the request omits."""
+    """Whether the instructing agent replaces a debtor agent that the request omits."""
 
     @property
     def is_about_investigation(self) -> bool:

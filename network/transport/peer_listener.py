@@ -12,14 +12,9 @@ from contextlib import suppress
 from ssl import SSLContext
 from typing import Final
 
-from tallystick.common.background_tasks import start_background_task
 from tallystick.network.handshake import LINK_DELAY_SECONDS_MAX
-from tallystick.network.transport.listen_socket import (
-    bind_socket,
-    resolve_listen_host,
-    wrap_tls_protocol,
-)
 from tallystick.network.transport.tls import get_peer_key_hash
+from tallystick.network.transport.tls_acceptor import TlsAcceptor
 
 HANDSHAKE_SECONDS_MAX: Final = 3.0
 """The time for the TLS handshake, after which a connection needs one of the slow slots."""
@@ -36,53 +31,20 @@ ANONYMOUS_SECONDS_MAX: Final = 6.0
 CONNECTIONS_PER_KEY_MAX: Final = 64
 """One peer's connections besides the established one. Beyond this, the oldest is closed."""
 
-ACCEPT_RETRY_SECONDS: Final = 0.1
-"""The pause after a failure to accept, such as a lack of file descriptors."""
 
-
-class PeerListener:
+class PeerListener(TlsAcceptor):
     """The listening sockets of the peer port, and the connections that they have accepted."""
 
     def __init__(self, protocol: Callable[[], asyncio.Protocol], context: SSLContext) -> None:
-        self._protocol, self._context = wrap_tls_protocol(protocol), context
-        self._listeners: list[socket.socket] = []
-        self._tasks: set[asyncio.Task[None]] = set()
+        super().__init__(protocol, context, self._authenticate)
         self._slow_slots: dict[socket.socket, str] = {}
         """The source address of each connection with a slot, oldest first."""
         self._authenticated: dict[bytes, list[socket.socket]] = {}
-
-    async def start(self, host: str, port: int) -> int:
-        """Start listening, and return the port. Raises `OSError` if it cannot be bound."""
-        for address in await asyncio.to_thread(resolve_listen_host, host):
-            self._listeners.append(listener := bind_socket(address, port))
-            listener.setblocking(False)
-            port = listener.getsockname()[1]
-            self._tasks.add(start_background_task(self._accept_forever(listener), "peer port"))
-        return port
-
-    async def stop(self) -> None:
-        """Stop listening, and abandon the unfinished handshakes."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-        for listener in self._listeners:
-            listener.close()
 
     def exempt(self, fileno: int) -> None:
         """Stop counting a peer's established connection, so that its queries cannot displace it."""
         for clients in self._authenticated.values():
             clients[:] = [client for client in clients if client.fileno() != fileno]
-
-    async def _accept_forever(self, listener: socket.socket) -> None:
-        while True:
-            try:
-                client, address = await asyncio.get_running_loop().sock_accept(listener)
-            except OSError:
-                await asyncio.sleep(ACCEPT_RETRY_SECONDS)
-                continue
-            task = asyncio.create_task(self._authenticate(client, address[0]))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
 
     async def _authenticate(self, client: socket.socket, address: str) -> None:
         """Complete the TLS handshake, and end the connection in time unless it proves a key."""
@@ -90,16 +52,11 @@ class PeerListener:
         accepted_s = loop.time()
         timer = loop.call_later(HANDSHAKE_SECONDS_MAX, self._assign_slow_slot, client, address)
         try:
-            transport, _ = await loop.connect_accepted_socket(
-                self._protocol,
-                client,
-                ssl=self._context,
-                ssl_handshake_timeout=SLOW_HANDSHAKE_SECONDS_MAX,
-            )
+            transport = await self.complete_handshake(client, address, SLOW_HANDSHAKE_SECONDS_MAX)
             timer.cancel()
             if key_hash := get_peer_key_hash(transport.get_extra_info("ssl_object")):
                 return self._register_peer(key_hash, client)
-            del transport, _  # an ended connection must not keep its buffers meanwhile
+            del transport  # an ended connection must not keep its buffers meanwhile
             used_s = 0.0 if client in self._slow_slots else loop.time() - accepted_s
             await asyncio.sleep(ANONYMOUS_SECONDS_MAX - used_s)
         except (OSError, ValueError):

@@ -1,4 +1,4 @@
-"""Reads receipts, at once from recent blocks and in turns from older ones.
+"""Reads receipts, immediately from recent blocks and in turns from older ones.
 
 Only recent blocks have their Merkle trees cached (`node.core.sync.ledger_reader`). Rebuilding them
 takes up to 10 ms, and one request can ask for receipts from 2,000 blocks.

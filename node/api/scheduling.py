@@ -6,9 +6,9 @@ from typing import Any, Final, TypeVar
 
 from aiohttp import web
 
+from tallystick.common.turn_queue import Caller
 from tallystick.node.api.dependencies import SCHEDULER
 from tallystick.node.runtime.scheduler import end_step
-from tallystick.node.runtime.turn_queue import Caller
 from tallystick.server.auth.tokens import Principal
 from tallystick.server.http.middleware import PRINCIPAL
 from tallystick.server.http.route import Route
@@ -53,7 +53,7 @@ async def run_in_turns(request: web.Request, work: Coroutine[Any, Any, T]) -> T:
 
 
 async def call_in_turn(request: web.Request, function: Callable[[], T]) -> T:
-    """Call a costly function in a turn of its own, whether or not the route is scheduled."""
+    """Call a costly function in a separate turn, whether or not the route is scheduled."""
 
     async def call_function() -> T:
         await end_step()

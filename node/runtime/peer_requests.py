@@ -7,13 +7,13 @@ from contextlib import suppress
 from typing import Final
 
 from tallystick.common.background_tasks import start_background_task
+from tallystick.common.turn_queue import Caller
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core import messages
 from tallystick.node.core.events import PeerFrame
 from tallystick.node.runtime.scheduler import Scheduler
-from tallystick.node.runtime.turn_queue import Caller
 
 HISTORY_REQUESTS: Final = (
     messages.BlocksRequest,

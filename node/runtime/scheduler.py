@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final, TypeVar, cast
 
 from tallystick.common.errors import require_present
-from tallystick.node.runtime.turn_queue import PARTY_BURST_S, Caller, Shares, TurnQueue
+from tallystick.common.turn_queue import PARTY_BURST_S, Caller, Shares, TurnQueue
 
 T = TypeVar("T")
 
@@ -72,7 +72,7 @@ class Scheduler:
             try:
                 await self._loop_turns.begin_turn(caller)
             except asyncio.CancelledError as error:
-                # The work decides what this means. One of its own timeouts may be the cause.
+                # The work decides what this means. A timeout inside it may be the cause.
                 step = partial[object](work.throw, error)
             else:
                 if not is_interrupted and is_abandoned():
@@ -117,7 +117,7 @@ class Scheduler:
             finally:
                 self._thread_turns.end_turn(caller, min(loop.time() - started_s, THREAD_TURN_S_MAX))
 
-        # In a task of its own, it never holds the thread while it waits for a turn of the loop.
+        # In a separate task, it never holds the thread while it waits for a turn of the loop.
         return await asyncio.create_task(take_turn())
 
 

@@ -13,7 +13,7 @@ from typing import Final
 from aiohttp import web
 
 from tallystick.common.address import HostPort
-from tallystick.common.errors import OperationalError
+from tallystick.common.errors import OperationalError, require_present
 from tallystick.network.transport.listen_socket import listen
 from tallystick.server import bounds
 from tallystick.server.http.connection import (
@@ -66,32 +66,44 @@ class ApiServer:
         self._context = context
         self._connections_max = connections_max
         self._listener: asyncio.Server | None = None
+        self._is_started = False
 
     async def start(self, host: str, port: int) -> int:
         """Start listening and return the port. If `port` is 0, a free port is chosen."""
         await self._runner.setup()
         try:
-            self._listener = await listen(
-                self._create_protocol,
-                host,
-                port,
-                self._context,
-                bounds.TLS_HANDSHAKE_S,
-                backlog=bounds.CONNECTIONS_MAX,
-            )
+            bound_port = await self._start_listening(host, port)
         except OSError as error:
             raise OperationalError(
                 f"cannot listen for clients on {HostPort(host, port)}: {error.strerror}. Check whether "
                 "another process uses this port"
             ) from error
+        self._is_started = True
+        return bound_port
+
+    async def _start_listening(self, host: str, port: int) -> int:
+        self._listener = await listen(
+            self._create_protocol,
+            host,
+            port,
+            self._context,
+            bounds.TLS_HANDSHAKE_S,
+            backlog=bounds.CONNECTIONS_MAX,
+        )
         bound_port: int = self._listener.sockets[0].getsockname()[1]
         return bound_port
+
+    async def _stop_listening(self) -> None:
+        require_present(self._listener, "the server has not started").close()
+
+    def _create_connection(self, server: web.Server) -> Connection:
+        return Connection(server, self._count_response, self._error_style, **self._settings)
 
     def _create_protocol(self) -> asyncio.Protocol:
         server = self._runner.server
         if server is None or not self._ensure_capacity(server):
             return _RejectingProtocol()
-        connection = Connection(server, self._count_response, self._error_style, **self._settings)
+        connection = self._create_connection(server)
         connection.is_draining = self._draining.is_set()
         return connection
 
@@ -121,11 +133,11 @@ class ApiServer:
         """
         deadline_s = time.monotonic() + drain_s
         self._draining.set()
-        if self._listener is not None:
+        if self._is_started:
             for connection in self._list_connections():
                 connection.is_draining = True
             await asyncio.sleep(self._drain_delay_s)
-            self._listener.close()
+            await self._stop_listening()
             # aiohttp's own shutdown stops reading, which would cut off a body that is on its way.
             while time.monotonic() < deadline_s and any(
                 connection.is_busy for connection in self._list_connections()

@@ -65,7 +65,7 @@ from tallystick.node.core.events import InvalidBody, Wait
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.server import bounds
 from tallystick.server.http.credential_store import CredentialStore
-from tallystick.server.http.https_server import ApiServer
+from tallystick.server.http.rationed_server import RationedApiServer
 from tallystick.server.ratelimit.quotas import Quotas
 from tests.security.raw_client import RawHttpsClient
 from tests.unit.network.wire import examples
@@ -514,7 +514,7 @@ class NodeApiHarness:
         self.certificate = crt.read_text()
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever)
-        self.server = ApiServer(self.app, self.context, idle_s=idle_s)
+        self.server = RationedApiServer(self.app, self.context, idle_s=idle_s)
 
     def _build_parts(
         self, observer: bool, requests_per_s: int, transactions_per_s: int

@@ -562,7 +562,7 @@ def test_idle_anonymous_connections_do_not_block_clients(tmp_path: Path) -> None
 
 def test_burst_of_connections_waits_for_a_busy_server(tmp_path: Path) -> None:
     with NodeApiHarness(tmp_path) as harness, contextlib.ExitStack() as stack:
-        address = harness.server._listener.sockets[0].getsockname()
+        address = harness.server._acceptor._listeners[0].getsockname()
         resume = threading.Event()
         stack.callback(resume.set)
         harness._loop.call_soon_threadsafe(resume.wait)

@@ -6,13 +6,13 @@ from functools import partial
 
 import pytest
 
+from tallystick.common.turn_queue import ROUND_S, Caller
 from tallystick.network.wire.frames import Channel, pack
 from tallystick.node.api.scheduling import identify_caller
 from tallystick.node.core import messages
 from tallystick.node.core.effects import Effects
 from tallystick.node.runtime import peer_requests
 from tallystick.node.runtime.scheduler import LOOP_SHARES, THREAD_SHARES, Scheduler, end_step
-from tallystick.node.runtime.turn_queue import ROUND_S, Caller
 from tallystick.server.auth.tokens import Principal, Scope
 from tests.shell.fakes import DriverHarness
 from tests.shell.virtual_time import VirtualLoop, run_until_complete

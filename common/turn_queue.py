@@ -2,7 +2,7 @@
 
 The cost of a turn is known only afterwards, so a party may go into debt and then waits until it is
 repaid. While parties wait, none gets more than a round ahead of the others (fair queueing), so long
-turns gain nothing over short ones. `scheduler` decides what counts as a turn.
+turns gain nothing over short ones. Its user decides what counts as a turn.
 """
 
 import asyncio
@@ -75,9 +75,19 @@ class TurnQueue:
 
     async def begin_turn(self, caller: Caller) -> None:
         """Take a turn, without suspending if one is free. The caller must then call `end_turn`."""
-        if caller.party in self._waiters or not self._may_begin(caller.party):
+        if not self.try_begin_turn(caller):
             await self._wait_in_line(caller)
+            self._is_taken = True
+
+    def try_begin_turn(self, caller: Caller) -> bool:
+        """Like `begin_turn`, but return False instead of waiting."""
+        if caller.party in self._waiters or not self._may_begin(caller.party):
+            return False
         self._is_taken = True
+        return True
+
+    def count_waiters(self, caller: Caller) -> int:
+        return len(self._waiters.get(caller.party, {}).get(caller.flow, ()))
 
     def end_turn(self, caller: Caller, cost_s: float) -> None:
         """Charge the caller's party for the turn, and let the next one begin."""
@@ -141,7 +151,7 @@ class TurnQueue:
     def _start_round(self) -> None:
         """Wake the next waiters, beginning with the party that has used the least.
 
-        Several are woken at once. One turn per iteration would starve them on a busy node.
+        Several are woken together. One turn per iteration would starve them on a busy node.
         """
         wakeup_count = WAKEUPS_MIN + 2 * self._round_turns
         self._is_round_scheduled = False
