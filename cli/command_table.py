@@ -260,6 +260,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
                 "trust": Entry("iso.gateway:trust_gateway"),
                 "know": Entry("iso.gateway:trust_gateway", is_hidden=True),
                 "prove": Entry("iso.gateway:prove_message"),
+                "resolve": Entry("iso.gateway:resolve_message"),
                 "trace": Entry("iso.gateway:trace_payment"),
                 "sample": Entry("iso.sample:print_sample"),
                 "send": Entry("iso.gateway:send_messages"),

@@ -1,5 +1,5 @@
 """The `tallystick iso` commands for the gateway: run it, submit and fetch messages, exchange
-descriptors, and prove and trace payments.
+descriptors, and prove, trace and resolve payments.
 """
 
 from collections.abc import Awaitable, Callable
@@ -264,6 +264,42 @@ def trace_payment(
         parts = {"uetr": own_uetr, "type": message_type, "attempt": attempt}
         documents.append({**trace._asdict(), "id": trace.id.hex(), **parts, "steps": steps})
     print_result(as_json, {"payments": documents}, *lines[1:])
+
+
+def resolve_message(
+    config: Config,
+    uetr: Annotated[str, typer.Argument(metavar="[UETR]", help="The payment's UETR.")] = "",
+    is_paid: Annotated[
+        bool | None,
+        typer.Option("--paid/--not-paid", help="Whether the money was paid for this message."),
+    ] = None,
+    number: Annotated[
+        int | None, typer.Option(help="The message's number in the list, if several have the UETR.")
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """List the messages whose status the gateway cannot prove, or record whether one was paid.
+
+    Check the account statement and your payment hub's records first. The gateway then sends the
+    final status. A resolution cannot be changed, moves no money and never overrides other evidence.
+    """
+    if is_paid is None:
+        messages = _run_with_gateway(config, lambda admin: admin.list_unresolved(uetr))
+        lines = [
+            escape_controls(
+                f"{message.number}: {message.type} {message.uetr}, MsgId {message.message_id}, "
+                f"EndToEndId {message.end_to_end_id}, received {_format_time(message.received_ms)}"
+            )
+            for message in messages
+        ]
+        document = {"messages": [message._asdict() for message in messages]}
+        print_result(as_json, document, *(lines or ["No message awaits a resolution."]))
+        return
+    if not uetr:
+        raise typer.BadParameter("--paid and --not-paid require a UETR")
+    _run_with_gateway(config, lambda admin: admin.resolve_message(uetr, is_paid, number))
+    outcome = "paid" if is_paid else "not paid"
+    print_result(as_json, {"uetr": uetr, "paid": is_paid}, f"Recorded the message as {outcome}.")
 
 
 def _format_time(time_ms: int) -> str:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from tallystick.network.iso20022 import amounts
-from tallystick.network.iso20022.component_builder import ORIGINAL_AGENT_PATHS
+from tallystick.network.iso20022.component_builder import ORIGINAL_AGENT_PATHS, find_original_group
 from tallystick.network.iso20022.values import (
     BankTransfer,
     Content,
@@ -175,7 +175,10 @@ def _check_original_ids(payment: Element, _: Element) -> Iterator[RuleViolation]
 
 def _check_requested_ids(payment: Element, message: Element) -> Iterator[RuleViolation]:
     """Check a status request, whose instructing agent is the default debtor agent."""
-    if payment.find_text("OrgnlEndToEndId") not in NO_TRANSACTION_IDS:
+    group = payment.find("OrgnlGrpInf") or find_original_group(payment, message)
+    message_id = None if group is None else group.find_text("OrgnlMsgId")
+    ids = payment.find_text("OrgnlEndToEndId"), payment.find_text("OrgnlInstrId"), message_id
+    if any(id_ not in NO_TRANSACTION_IDS for id_ in ids):
         return
     paths = (*ORIGINAL_AGENT_PATHS, "InstgAgt")
     yield from _check_ids(payment, "Orgnl", paths, message.find_in_group_header("InstgAgt"))

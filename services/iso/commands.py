@@ -1,25 +1,27 @@
-"""Implements the commands `tallystick iso descriptor`, `trust`, `prove` and `trace`."""
+"""Implements the commands `tallystick iso descriptor`, `trust`, `prove`, `trace` and `resolve`."""
 
 import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from msgspec import structs
 from sqlalchemy import Connection, inspect, select
 
 from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
-from tallystick.common.errors import OperationalError
+from tallystick.common.errors import OperationalError, require_present
 from tallystick.common.key_source import KeySource
+from tallystick.network.iso20022.entry_details import extract_details
 from tallystick.network.iso20022.message_proof import proof_to_bytes
+from tallystick.network.iso20022.messages import Message
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.payment_details import parse_id
-from tallystick.network.proofs.uetr_ids import ids_for_uetr
+from tallystick.network.proofs.uetr_ids import ids_for_uetr, parse_uetr_id
 from tallystick.network.transport.tls import spki_hash
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.tables.interbank import HUB_CARDS
@@ -38,8 +40,12 @@ from tallystick.services.iso.interbank.gateway_descriptor import (
     merge_descriptor_signatures,
 )
 from tallystick.services.iso.interbank.gateway_keys import GatewayKeys, add_key_pair
+from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.reports.payment_trace import PaymentTrace, load_traces
+from tallystick.services.iso.store.message_numbers import get_row_number
+from tallystick.services.iso.store.message_store import MessageRow, decrypt_intact_rows
 from tallystick.services.iso.store.store_setup import prepare_store
+from tallystick.services.iso.store.unproven_messages import list_unresolved, record_resolution
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.services.runtime.books_config import BooksConfig
 from tallystick.services.runtime.books_config import load_config as load_books
@@ -66,6 +72,17 @@ class Settings(Protocol):
     def card(self) -> Path: ...
     @property
     def card_keys(self) -> Path: ...
+
+
+class UnresolvedMessage(NamedTuple):
+    """The ids by which an operator finds a message in the payment hub's records."""
+
+    number: int
+    type: str
+    uetr: str
+    message_id: str | None
+    end_to_end_id: str | None
+    received_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,6 +173,30 @@ class GatewayAdmin:
         with closing(open_vault(self.config, self.settings.books)) as vault:
             return await self.books.run_query(load_traces, vault, text, unix_ms())
 
+    async def list_unresolved(self, payment: str = "") -> list[UnresolvedMessage]:
+        """Return the messages that await a resolution, optionally only those of one payment."""
+        await self._prepare_store()
+        ids = _parse_payment_ids(payment) if payment else []
+        rows = await self.books.database.read(list_unresolved, ids)
+        with closing(open_vault(self.config, self.settings.books)) as vault:
+            pairs = decrypt_intact_rows(vault, rows)
+        return [_describe_unresolved(row, message) for row, message in pairs if message]
+
+    async def resolve_message(self, payment: str, is_paid: bool, number: int | None = None) -> None:
+        """Record whether a payment's message was paid. `number` selects one of several.
+
+        Raises:
+            Refused: There is not exactly one such message, or another one is resolved as paid.
+        """
+        await self._prepare_store()
+        rows = await self.books.database.read(list_unresolved, _parse_payment_ids(payment))
+        rows = [row for row in rows if number in (None, get_row_number(row.number))]
+        if not rows:
+            raise bad_field_error("no such message awaits a resolution; run `tallystick iso trace`")
+        if len(rows) > 1:
+            raise bad_field_error("several messages have this UETR; select one with --number")
+        await self.books.database.write_durably(record_resolution, rows[0], is_paid, unix_ms())
+
     async def _prepare_store(self) -> None:
         """Create the tables if neither the gateway nor the books service has run yet."""
         if await self.books.database.write(
@@ -225,6 +266,19 @@ async def open_gateway_admin(settings: Settings) -> AsyncIterator[GatewayAdmin]:
             yield GatewayAdmin(settings, config, books, cards)
     finally:
         await database.close()
+
+
+def _describe_unresolved(row: MessageRow, message: Message) -> UnresolvedMessage:
+    details = extract_details(message)
+    id_ = require_present(parse_uetr_id(derive_message_key(message)), "a payment has no ledger id")
+    return UnresolvedMessage(
+        get_row_number(row.number),
+        message.name,
+        id_.uetr,
+        details.message_id,
+        details.ids.end_to_end,
+        row.came_ms,
+    )
 
 
 def _parse_payment_ids(payment: str) -> list[bytes]:

@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from itertools import islice
-from typing import Final, Protocol
+from typing import Final
 
 import structlog
 
@@ -22,7 +22,7 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.errors import Refused
 from tallystick.services.database.store import payment_traces
 from tallystick.services.iso.delivery.responses import GatewayResponses
-from tallystick.services.iso.inquiries.responder import InquiryResults
+from tallystick.services.iso.inquiries.responder import InquiryResponder
 from tallystick.services.iso.intake.file_intake import IntakeResult
 from tallystick.services.iso.messages import instant_terms
 from tallystick.services.iso.messages.message_ids import is_payment_message, list_message_keys
@@ -39,6 +39,7 @@ from tallystick.services.iso.scheduler import BATCH_SIZE, SLOW_BATCH_S, YIELD_S,
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import CallBatcher
 from tallystick.services.iso.store.message_queries import Traffic
+from tallystick.services.iso.store.unproven_messages import record_unproven
 from tallystick.services.personal_data.vault import CorruptRecord, Vault
 from tallystick.services.runtime.retries import sleep_unless_stopped
 from tallystick.services.sql.connections import Database
@@ -70,14 +71,6 @@ ERROR_PAUSE_S: Final = 1.0
 """Pause after an operational error, such as an unavailable database."""
 
 log = structlog.get_logger("iso")
-
-
-class InquiryResponder(Protocol):
-    """Answers non-payment messages, such as status requests and recalls."""
-
-    async def answer(self, inquiries: Sequence[PaymentWithRow]) -> InquiryResults:
-        """Return the responses that are available now. Messages without a final one are retried."""
-        ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -426,6 +419,8 @@ class GatewayWorker:
         )
         numbers = [row.number for row, _ in payments]
         await parts.database.write(message_store.reschedule, numbers, parts.now_ms() + RECHECK_MS)
+        if result.unproven:
+            await parts.database.write(record_unproven, result.unproven, parts.now_ms())
         for row, _ in result.moved:
             log_retry(row.key, "An earlier attempt missed its value date.")
         if result.moved:
@@ -499,6 +494,9 @@ class GatewayWorker:
         for delay_ms, numbers in by_delay.items():
             await parts.database.write(message_store.reschedule, numbers, now_ms + delay_ms)
             self._poll_after(delay_ms / 1_000)
+        numbers = [number for number, status in latest_statuses.items() if status.is_unverifiable]
+        if unproven := [payments[number] for number in numbers]:
+            await parts.database.write(record_unproven, unproven, now_ms)
 
     async def report_pending(self, rows: Sequence[message_store.MessageRow]) -> None:
         """Report PDNG for those of these payments that have no response yet.

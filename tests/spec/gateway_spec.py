@@ -4,7 +4,7 @@ A hub sends two real messages to two instances that share a store. An instance r
 one moment, and carries out the step at any later one, even after a restore. The ledger and the
 payee's bank are never restored. Any lookup may fail, and any new payment may meet an obstacle.
 
-Held payments, later attempts and a change of `payment_id` are left to the end-to-end tests.
+An operator resolves, truthfully, any message whose evidence is lost.
 """
 
 from collections import defaultdict
@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.services.iso.messages.execution_dates import value_date
 from tallystick.services.iso.messages.message_ids import derive_message_key, has_same_content
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.messages.transaction_ids import (
@@ -39,7 +40,7 @@ from tallystick.services.iso.status.lookups import (
     Unavailable,
     Unused,
 )
-from tallystick.services.iso.status.markers import Claim, Refusal, TransactionClaim
+from tallystick.services.iso.status.markers import Claim, MissedDate, Refusal, TransactionClaim
 from tallystick.services.iso.status.next_step import (
     Action,
     Answer,
@@ -50,11 +51,12 @@ from tallystick.services.iso.status.next_step import (
     Signature,
     Step,
 )
-from tests.unit.network.iso20022.samples import UETR, sample_document
+from tests.unit.network.iso20022.samples import DAY, UETR, sample_document
 
 INSTANCES = 2
 PAYEE = b"the payee's bank"
 UNKNOWN_PAYEE = Verdict("RJCT", "RC04")
+HELD, DENIED, MISSED_DATE = Verdict("PDNG"), Verdict("RJCT", "MS03"), Verdict("RJCT", "ED05")
 
 
 class Order(NamedTuple):
@@ -65,11 +67,12 @@ class Order(NamedTuple):
     creditor: str = "Boulangerie"
     amount: str = "1.00"
     has_total: bool = False
+    day: str = DAY
 
     @property
     def payment(self) -> tuple[str, ...]:
         """What all resends of one payment have in common."""
-        return self.transaction_id, self.creditor, self.amount
+        return self.transaction_id, self.creditor, self.amount, self.day
 
 
 @cache
@@ -79,6 +82,7 @@ def build_message(order: Order) -> Message:
         ids += f"<UETR>{UETR}</UETR>"
     text = sample_document().replace(f"<UETR>{UETR}</UETR>", ids)
     text = text.replace("1250.75", order.amount).replace("Boulangerie", order.creditor)
+    text = text.replace(f"<IntrBkSttlmDt>{DAY}", f"<IntrBkSttlmDt>{order.day}")
     if order.has_total:
         total = f'<TtlIntrBkSttlmAmt Ccy="EUR">{order.amount}</TtlIntrBkSttlmAmt>'
         text = text.replace("</NbOfTxs>", f"</NbOfTxs>{total}")
@@ -114,13 +118,17 @@ class Scenario:
     orders: tuple[Order, Order]
     payment_id: str
     proof: str
-    """What a payment leaves: a `commitment`, a fingerprint in a `marker`, or `both` in itself."""
+    """What a payment leaves: a `commitment`, a fingerprint in a `marker`, `both`, or `none`."""
     faults: frozenset[str]
-    """Each occurs at most once: `restore`, `rotate`, `prune`, and `forget`, which prunes blocks
-    that the books lack.
+    """Each occurs at most once: `restore`, `rotate`, `prune`, `forget` (prune blocks that the books
+    lack), `hold`, `queue` (which may miss the value date), and a new value of `payment_id`.
     """
     lost: Order | None = None
     """An order that was paid before a restore, and that the hub does not send again."""
+
+    @property
+    def sends_messages(self) -> bool:
+        return self.proof in ("commitment", "both")
 
 
 class Transaction(NamedTuple):
@@ -130,13 +138,18 @@ class Transaction(NamedTuple):
     note: bytes
     """A marker's note, or a payment's fingerprint."""
     source: str = "receipt"
+    status: Verdict | None = None
+    """Set for a payment that has not settled."""
 
 
 class Row(NamedTuple):
     order: Order
-    has_id: bool
+    id: bytes | None
+    """The ledger id that is its key, or None if it conflicts with another message."""
     signed: Transaction | None = None
     answer: Verdict | None = None
+    is_resolved_as_paid: bool | None = None
+    requires_uetr: bool = False
 
 
 class Task(NamedTuple):
@@ -144,7 +157,7 @@ class Task(NamedTuple):
 
     action: str
     order: Order | None = None
-    argument: Transaction | Verdict | None = None
+    argument: Transaction | Verdict | bytes | None = None
 
 
 class World(NamedTuple):
@@ -152,19 +165,22 @@ class World(NamedTuple):
 
     ledger: frozenset[Transaction] = frozenset()
     rows: tuple[Row, ...] = ()
-    delivered: frozenset[Order] = frozenset()
+    delivered: frozenset[tuple[bytes, Order]] = frozenset()
     vault: FakeVault = FakeVault(b"first")
+    forms: tuple[str, ...] = ("any",)
+    """Every value that `payment_id` has had."""
+    is_changing: bool = False
 
     def find_transaction(self, id_: bytes) -> Transaction | None:
         return next((item for item in self.ledger if item.id == id_), None)
 
     def find_holder(self, id_: bytes) -> Row | None:
-        holders = (row for row in self.rows if row.has_id and derive_ids(row.order).own == id_)
+        holders = (row for row in self.rows if row.id == id_)
         return next(holders, None)
 
     def list_other_forms(self, order: Order) -> list[Row]:
         rows = (row for row in self.rows if row.order.transaction_id == order.transaction_id)
-        return [row for row in rows if row.has_id and row.order.has_uetr != order.has_uetr]
+        return [row for row in rows if row.id and row.order.has_uetr != order.has_uetr]
 
     def update_row(self, old: Row, **changes: object) -> "World":
         rows = tuple(row._replace(**changes) if row == old else row for row in self.rows)
@@ -195,49 +211,68 @@ class Observer:
         if (transaction := self.world.find_transaction(id_)) is None:
             return Unused()
         if transaction.source == "validators":
-            return Remembered(transaction.order is not None, "")
+            return Remembered(transaction.order is not None and not transaction.status, "")
         if transaction.order is None:
             return MarkerUse(transaction.note)
-        return PaymentUse(Settlement(1, ""), PAYEE, build_message(transaction.order).content.amount)
+        outcome = transaction.status or Settlement(1, "")
+        return PaymentUse(outcome, PAYEE, build_message(transaction.order).content.amount)
 
-    def gather_facts(self, row: Row) -> Facts | TransactionClaim:
-        """Return the facts about a message, or the claim that must be submitted first."""
-        message, ids = build_message(row.order), derive_ids(row.order)
+    def find_attempt(self, row: Row) -> bytes | MissedDate:
+        """Return the id of a message's attempt, or the marker that must be submitted first."""
+        id_ = row.id or derive_ids(row.order).own
+        while comparison.get_id_status(self.look_up(id_)).has_missed_date:
+            if (marker := self.world.find_transaction(MissedDate.derive_id(id_))) is None:
+                holder = self.world.find_holder(id_) or row
+                return MissedDate(id_, value_date(build_message(holder.order)))
+            day = MissedDate.decode_note(marker.note)
+            if not (next_id := next_step.find_later_attempt(id_, build_message(row.order), day)):
+                break
+            id_ = next_id
+        return id_
+
+    def gather_facts(self, row: Row) -> Facts | TransactionClaim | MissedDate:
+        """Return the facts about a message, or the marker that must be submitted first."""
+        if isinstance(id_ := self.find_attempt(row), MissedDate):
+            return id_
+        message = build_message(row.order)
         claim = None if row.signed else self._find_claim(row)
         if isinstance(claim, TransactionClaim):
             return claim
         standing = claim if isinstance(claim, Verdict) else claims.classify_claim(claim, message)
-        if not row.has_id:
-            holder = self.world.find_holder(ids.own)
-            state = Holder.SIGNED if holder.signed else Holder.UNSIGNED
-            evidence = self._gather_evidence(message, Rival.STORED)
+        if row.id != id_:
             return Facts(
-                evidence, holder=Holder.ANSWERED if holder.answer else state, standing=standing
+                self._gather_evidence(row, message, id_, Rival.STORED),
+                holder=_classify_holder(self.world.find_holder(id_)),
+                is_later_attempt=id_ != derive_ids(row.order).own,
+                standing=standing,
             )
         original = None
         if standing in (Standing.COPY, Standing.POSSIBLE_COPY):
-            original = self._gather_evidence(convert_to_uetr(message, claim.uetr), None)
+            other_form = convert_to_uetr(message, claim.uetr)
+            original = self._gather_evidence(row, other_form, derive_message_key(other_form), None)
             original = replace(original, is_copy=True)
         rival = Rival.TRANSACTION_ID if standing is Standing.REUSED else None
         signature = Signature.CURRENT if row.signed else Signature.NONE
         return Facts(
-            self._gather_evidence(message, rival),
+            self._gather_evidence(row, message, id_, rival),
             signature,
             standing=standing,
             original=original,
-            may_bypass_claim=claims.may_bypass_claim(claim, message, [self.scenario.payment_id]),
+            may_bypass_claim=claims.may_bypass_claim(claim, message, self.world.forms),
         )
 
     def _find_claim(self, row: Row) -> Claim | TransactionClaim | Verdict | None:
-        ids, form = derive_ids(row.order), self.scenario.payment_id
+        ids, form = derive_ids(row.order), self.world.forms[-1]
         marker = self.look_up(ids.claim)
         recorded = None if marker == Unused() else claims.read_claim(marker, ids.derived_uetr)
-        if not row.has_id:
+        if not row.id:
             return None if row.order.has_uetr else recorded
         rivals, declared = self.world.list_other_forms(row.order), None
-        if form != "any":
-            lookups = marker, self.look_up(ids.own), self.look_up(ids.derived)
-            declared = DeclaredFacts(form, *lookups, bool(rivals), False, form == "uetr")
+        if self.world.forms != ("any",):
+            lookups = marker, self.look_up(row.id), self.look_up(ids.derived)
+            declared = DeclaredFacts(
+                form, *lookups, bool(rivals), self.world.is_changing, row.requires_uetr
+            )
         elif row.order.has_uetr:
             rivals = []
         claim = claims.find_claim(build_message(row.order), declared, is_store_indexed=True)
@@ -247,26 +282,30 @@ class Observer:
             Claimant(
                 build_message(order), bool(signed), declared and self.look_up(derive_ids(order).own)
             )
-            for order, _, signed, _ in (*rivals, row)
+            for order, _, signed, *_ in (*rivals, row)
         ]
         if isinstance(claim := claims.choose_claim(claimants, form), Verdict):
             return claim
         return recorded or TransactionClaim(ids.derived_uetr, 1, claim)
 
-    def _gather_evidence(self, message: Message, rival: Rival | None) -> Evidence:
-        id_ = derive_message_key(message)
-        if not isinstance(lookup := self.look_up(id_), PaymentUse):
-            return Evidence(lookup, rival=rival)
+    def _gather_evidence(
+        self, row: Row, message: Message, id_: bytes, rival: Rival | None
+    ) -> Evidence:
+        evidence = Evidence(
+            self.look_up(id_), rival=rival, is_resolved_as_paid=row.is_resolved_as_paid
+        )
+        if not isinstance(evidence.lookup, PaymentUse):
+            return evidence
         payment, holder = self.world.find_transaction(id_), self.world.find_holder(id_)
         has_receipt, proof = payment.source == "receipt", self.scenario.proof
-        if holder:
+        if holder and not payment.status:
             has_signed = holder.signed and holder.signed.order == payment.order
             if has_signed or (holder.answer and holder.answer.status == "ACSC"):
                 if has_same_content(build_message(holder.order), message):
-                    return Evidence(lookup, is_own_transaction=True, rival=rival)
+                    return replace(evidence, is_own_transaction=True)
                 rival = Rival.PAID
-        return Evidence(
-            lookup,
+        return replace(
+            evidence,
             rival=rival,
             amount=message.content.amount,
             payee=PAYEE,
@@ -276,7 +315,7 @@ class Observer:
         )
 
     def _request_confirmation(self, message: Message, paid: Order) -> Confirmation:
-        if self.scenario.proof == "marker":
+        if not self.scenario.sends_messages:
             return Confirmation.IMPOSSIBLE
         if self.unavailable == PAYEE:
             return Confirmation.OUTSTANDING
@@ -294,14 +333,16 @@ class GatewayModel:
         # Per model, because a mutant changes the results.
         self._list_tasks = cache(self._list_tasks)
         self._has_ended = cache(self._has_ended)
+        self._list_unproven = cache(self._list_unproven)
         self._sign = cache(self._sign)
         self._is_resend = cache(self._is_resend)
 
     def initial_state(self) -> State:
-        state = State(World(), self.scenario.faults)
+        state = State(World(forms=(self.scenario.payment_id,)), self.scenario.faults)
         if lost := self.scenario.lost:
-            state = self._submit(state, self._sign(lost, state.world.vault))
-            state = state._replace(world=state.world._replace(delivered=frozenset({lost})))
+            id_ = derive_ids(lost).own
+            state = self._submit(state, self._sign(lost, id_, state.world.vault))
+            state = state._replace(world=state.world._replace(delivered=frozenset({(id_, lost)})))
         return state
 
     def canonicalize(self, state: State) -> State:
@@ -334,22 +375,14 @@ class GatewayModel:
         return ""
 
     def find_dead_end(self) -> State | None:
-        """Return a state from which no fault-free run gives the hub an end for both messages.
-
-        Once blocks are lost from both the nodes and the books, PDNG is the only true status.
-        """
+        """Return a state from which no fault-free run gives the hub an end for both messages."""
         frontier = [state for state in self._states if self._has_ended(state.world)]
         live = set(frontier)
         while frontier:
             earlier = set(self._predecessors[frontier.pop()]) - live
             live |= earlier
             frontier += earlier
-        for state in self._states:
-            if state not in live and all(
-                item.source != "validators" for item in state.world.ledger
-            ):
-                return state
-        return None
+        return next((state for state in self._states if state not in live), None)
 
     def _has_ended(self, world: World) -> bool:
         if any(self._accepts(world, order) for order in self.scenario.orders):
@@ -357,33 +390,58 @@ class GatewayModel:
         return all(self._can_settle_with_customer(world, row) for row in world.rows)
 
     def _can_settle_with_customer(self, world: World, row: Row) -> bool:
-        observer, verdict = Observer(self.scenario, world), row.answer
-        if verdict is None:
-            if not isinstance(facts := observer.gather_facts(row), Facts):
-                return False
-            answers = {item.confirmation for item in (facts.original, facts.evidence) if item}
-            if self.scenario.lost and Confirmation.REFUSED in answers:
-                return True  # only the lost message can prove the difference; see the limitations
-            step = next_step.decide_next_step(facts)
-            if not isinstance(step, Answer) or (verdict := step.verdict).is_final:
-                return False
-        if not comparison.defers_to_id(verdict):
-            return verdict.is_final
+        if row.answer is None:
+            return False
+        if not comparison.defers_to_id(row.answer) or row.is_resolved_as_paid is not None:
+            return True
         for order in self.scenario.orders:  # the hub requests the status of the earlier payment
-            lookup = observer.look_up(derive_ids(order).own)
-            status = comparison.find_inquiry_status(verdict, lookup)
+            id_ = derive_ids(order).own
+            lookup, holder = Observer(self.scenario, world).look_up(id_), world.find_holder(id_)
+            status = comparison.find_inquiry_status(row.answer, lookup)
+            if holder and holder.answer and lookup == Remembered(False, ""):
+                status = holder.answer
             if isinstance(lookup, MarkerUse):
                 status = comparison.get_id_status(lookup)
             if status and status.is_final and status.reason != "AM05":
                 return True
         return False
 
-    def _iter_progress(self, state: State) -> Iterator[tuple[object, State]]:
+    def _list_unproven(self, world: World) -> list[Row]:
+        rows = []
+        for row in world.rows:
+            if row.answer or row.is_resolved_as_paid is not None:
+                continue
+            if isinstance(facts := Observer(self.scenario, world).gather_facts(row), Facts):
+                step = next_step.decide_next_step(facts)
+                if isinstance(step, Answer) and step.verdict.is_unverifiable:
+                    rows.append(row)
+        return rows
+
+    def _iter_outside_events(self, state: State) -> Iterator[tuple[object, State]]:
+        """Yield what the hub, the operator and the passage of time do."""
         world = state.world
         for order in self.scenario.orders:
             if self._accepts(world, order):
-                row = Row(order, has_id=world.find_holder(derive_ids(order).own) is None)
+                id_ = derive_ids(order).own
+                key = None if world.find_holder(id_) else id_
+                row = Row(order, key, requires_uetr="uetr" in world.forms)
                 yield ("send", order), state._replace(world=world._replace(rows=(*world.rows, row)))
+        for row in self._list_unproven(world):
+            is_paid = any(order.payment == row.order.payment for order in state.paid)
+            resolved = world.update_row(row, is_resolved_as_paid=is_paid)
+            yield ("resolve", row.order), state._replace(world=resolved)
+        for held in (item for item in world.ledger if item.status is HELD):
+            before = state._replace(world=world._replace(ledger=world.ledger - {held}))
+            for status in None, MISSED_DATE if "queue" in self.scenario.faults else DENIED:
+                yield ("end", status), self._submit(before, held._replace(status=status))
+        if world.is_changing and not state.tasks:
+            yield (
+                "wait",
+                state._replace(world=_expire_signatures(world)._replace(is_changing=False)),
+            )
+
+    def _iter_progress(self, state: State) -> Iterator[tuple[object, State]]:
+        yield from self._iter_outside_events(state)
         yield from self._iter_decisions(state, is_impeded=False)
         for task in state.tasks:
             idle = state._replace(tasks=state.tasks - {task})
@@ -399,7 +457,7 @@ class GatewayModel:
         """Return whether the intake stores a message as a new one."""
         if any(self._is_resend(row.order, order) for row in world.rows):
             return False
-        if self.scenario.payment_id in ("any", claims.get_form(build_message(order))):
+        if world.forms[-1] in ("any", claims.get_form(build_message(order))):
             return True
         ids = derive_ids(order)[:3]
         is_known = any(world.find_holder(id_) or world.find_transaction(id_) for id_ in ids)
@@ -412,37 +470,39 @@ class GatewayModel:
         ids = {id_ for order in self.scenario.orders for id_ in derive_ids(order)[:3]}
         open_rows, tasks = [row for row in world.rows if row.answer is None], set()
         for row, unavailable in product(open_rows, [PAYEE, *ids] if is_impeded else [b""]):
-            facts = Observer(self.scenario, world, unavailable).gather_facts(row)
-            if isinstance(facts, TransactionClaim):
+            observer = Observer(self.scenario, world, unavailable)
+            if not isinstance(facts := observer.gather_facts(row), Facts):
                 tasks.add(Task("submit", argument=Transaction(facts.id, None, facts.note)))
                 continue
-            tasks.add(self._to_task(row, next_step.decide_next_step(facts)))
+            id_ = observer.find_attempt(row)
+            tasks.add(self._to_task(row, id_, next_step.decide_next_step(facts)))
             if is_impeded:
                 step = next_step.decide_next_step(replace(facts, obstacle=UNKNOWN_PAYEE))
-                tasks.add(self._to_task(row, step))
+                tasks.add(self._to_task(row, id_, step))
         return tasks - {None}
 
-    def _to_task(self, row: Row, step: Step) -> Task | None:
+    def _to_task(self, row: Row, id_: bytes, step: Step) -> Task | None:
         match step:
             case Answer(verdict):
                 status = Verdict(verdict.status, verdict.reason)
                 return Task("answer", row.order, status) if verdict.is_final else None
             case Refuse(verdict):
-                marker = Refusal(derive_ids(row.order).own, verdict.reason)
+                marker = Refusal(id_, verdict.reason)
                 return Task("submit", argument=Transaction(marker.id, None, marker.note))
             case Action.SUBMIT:
-                has_expired = row.signed.source == "expired"
-                return None if has_expired else Task("submit", argument=row.signed)
+                if row.signed.source == "expired":
+                    return Task("discard", row.order)
+                return Task("submit", argument=row.signed)
             case Action.PAY:
-                return Task("sign" if self.scenario.proof == "marker" else "deliver", row.order)
+                return Task("deliver" if self.scenario.sends_messages else "sign", row.order, id_)
         assert step is Action.TAKE_ID
-        return Task("take id", row.order)
+        return Task("take id", row.order, id_)
 
     def _carry_out(self, state: State, task: Task) -> State:
         if task.action == "submit":
             return self._submit(state, task.argument)
         if task.action == "deliver":
-            return self._deliver(state, task.order)
+            return self._deliver(state, task.order, task.argument)
         world = state.world
         row = next((row for row in world.rows if row.order == task.order), None)
         if row is None or row.answer:
@@ -451,21 +511,23 @@ class GatewayModel:
             status = "AM05" if task.argument.reason == "AM05" else task.argument.status
             state = state._replace(reports=state.reports | {(row.order, status)})
             world = world.update_row(row, answer=task.argument)
-        elif task.action == "sign" and row.has_id and not row.signed:
-            signed = self._sign(row.order, world.vault)
+        elif task.action == "sign" and row.id == task.argument and not row.signed:
+            signed = self._sign(row.order, row.id, world.vault)
             state = state._replace(tasks=state.tasks | {Task("submit", argument=signed)})
             world = world.update_row(row, signed=signed)
-        elif task.action == "take id" and not row.has_id:
-            holder = world.find_holder(derive_ids(row.order).own)
-            if not holder.answer:
-                world = world.update_row(holder, has_id=False, signed=None)
-                world = world.update_row(row, has_id=True)
+        elif task.action == "discard":
+            world = world.update_row(row, signed=None)
+        elif task.action == "take id" and row.id != task.argument:
+            holder = world.find_holder(task.argument)
+            if not (holder and holder.answer):
+                world = world.update_row(holder, id=None, signed=None)
+                world = world.update_row(row, id=task.argument, signed=None)
         return state._replace(world=world)
 
-    def _sign(self, order: Order, vault: FakeVault) -> Transaction:
+    def _sign(self, order: Order, id_: bytes, vault: FakeVault) -> Transaction:
         (fingerprint,) = compute_fingerprints(vault, build_message(order))
-        note = b"" if self.scenario.proof == "commitment" else fingerprint
-        return Transaction(derive_ids(order).own, order, note)
+        note = b"" if self.scenario.proof in ("commitment", "none") else fingerprint
+        return Transaction(id_, order, note)
 
     def _submit(self, state: State, transaction: Transaction) -> State:
         """The ledger reserves an id only until its block is pruned."""
@@ -473,23 +535,24 @@ class GatewayModel:
         if earlier and earlier.source == "receipt":
             return state
         ledger = state.world.ledger - {earlier} | {transaction}
-        paid = tuple(sorted(filter(None, (*state.paid, transaction.order))))
+        order = None if transaction.status else transaction.order
+        paid = tuple(sorted(filter(None, (*state.paid, order))))
         return state._replace(world=state.world._replace(ledger=ledger), paid=paid)
 
-    def _deliver(self, state: State, order: Order) -> State:
+    def _deliver(self, state: State, order: Order, id_: bytes) -> State:
         """The payee's bank keeps the first message for an id, and knows the `TxId`s of UETRs."""
-        world, id_, conflict = state.world, derive_ids(order).own, None
-        first = next((item for item in world.delivered if derive_ids(item).own == id_), order)
-        known_ids = {item.transaction_id for item in world.delivered if item.has_uetr}
+        world, conflict = state.world, None
+        first = dict(world.delivered).get(id_, order)
+        known_ids = {item.transaction_id for _, item in world.delivered if item.has_uetr}
         if not order.has_uetr and order.transaction_id in known_ids:
             conflict = PeerConflict(True, "")
         elif not self._is_resend(first, order):
             conflict = PeerConflict(first in state.paid, "")
         if conflict:
             step = next_step.decide_next_step(Facts(Evidence(Unused()), obstacle=conflict))
-            return state._replace(tasks=state.tasks | {self._to_task(Row(order, True), step)})
-        world = world._replace(delivered=world.delivered | {first})
-        return state._replace(world=world, tasks=state.tasks | {Task("sign", order)})
+            return state._replace(tasks=state.tasks | {self._to_task(Row(order, id_), id_, step)})
+        world = world._replace(delivered=world.delivered | {(id_, first)})
+        return state._replace(world=world, tasks=state.tasks | {Task("sign", order, id_)})
 
     def _inject(self, state: State, fault: str) -> Iterator[State]:
         world = state.world
@@ -498,20 +561,42 @@ class GatewayModel:
                 lost = {row.order for row in world.rows[count:]}  # a resend gets a new row number
                 tasks = frozenset(task for task in state.tasks if task.order not in lost)
                 for rows in product(*map(_list_earlier_versions, world.rows[:count])):
-                    if rows != world.rows and (not rows or rows[0].has_id):
+                    if rows != world.rows and (not rows or rows[0].id):
                         yield state._replace(world=world._replace(rows=rows), tasks=tasks)
         elif fault == "rotate":
             if state.paid:
                 yield state._replace(world=world._replace(vault=FakeVault(b"second")))
-        elif world.ledger and not state.tasks:  # every transaction expires before blocks are pruned
+        elif fault in ("hold", "queue"):
+            for task in state.tasks:
+                if task.action == "submit" and task.argument.order:
+                    idle = state._replace(tasks=state.tasks - {task})
+                    yield self._submit(idle, task.argument._replace(status=HELD))
+        elif fault in ("any", "txid", "uetr"):
+            forms, is_changing = (*world.forms, fault), world.forms[-1] == "txid"
+            yield state._replace(world=world._replace(forms=forms, is_changing=is_changing))
+        elif world.ledger and not state.tasks:  # every transaction ends before blocks are pruned
             source = "books" if fault == "prune" else "validators"
-            for row in (row for row in world.rows if row.signed):
-                is_paid = row.order in state.paid
-                expired = row.signed._replace(source="expired") if is_paid else None
-                world = world.update_row(row, signed=expired)
             ledger = frozenset(item._replace(source=source) for item in world.ledger)
-            yield state._replace(world=world._replace(ledger=ledger))
+            if all(item.status is not HELD for item in ledger):
+                yield state._replace(world=_expire_signatures(world)._replace(ledger=ledger))
+
+
+def _expire_signatures(world: World) -> World:
+    for row in (row for row in world.rows if row.signed):
+        is_executed = any(item.order == row.order for item in world.ledger)
+        expired = row.signed._replace(source="expired") if is_executed else None
+        world = world.update_row(row, signed=expired)
+    return world
+
+
+def _classify_holder(row: Row | None) -> Holder:
+    if row is None:
+        return Holder.NONE
+    if row.answer:
+        return Holder.ANSWERED
+    return Holder.SIGNED if row.signed else Holder.UNSIGNED
 
 
 def _list_earlier_versions(row: Row) -> set[Row]:
-    return {row, row._replace(answer=None), row._replace(answer=None, signed=None)}
+    unanswered = row._replace(answer=None, is_resolved_as_paid=None)
+    return {row, unanswered, unanswered._replace(signed=None)}

@@ -31,6 +31,7 @@ PAIRS = {
     "reused-txid": (WITHOUT_UETR, WITHOUT_UETR._replace(creditor="Boucherie")),
     "reused-txid-with-uetr": (WITHOUT_UETR, Order(creditor="Boucherie")),
     "copy-of-unpaid": (OTHER, OTHER._replace(has_uetr=False)),
+    "later-date": (WITH_UETR, Order(day="2031-01-02")),
 }
 ALL_FAULTS = "restore rotate prune forget"
 
@@ -52,7 +53,7 @@ def find_failure(*case: str) -> tuple[str, object]:
 
 
 def list_cases():
-    """CI has every pair, `payment_id`, proof and fault. The long run has all combinations."""
+    """CI has every pair, `payment_id` and proof. The long run combines them with all faults."""
     yield "totals", "any", "both", "restore prune"
     yield "totals-txid", "txid", "marker", "restore forget"
     yield "copy", "any", "marker", "restore"
@@ -64,10 +65,23 @@ def list_cases():
     yield "reused-txid-with-uetr", "txid", "marker", "restore"
     yield "copy-of-unpaid", "any", "both", ""
     yield "copy-of-unpaid", "txid", "marker", ""
-    for pair, proof in product(PAIRS, ("both", "commitment", "marker")):
+    yield "copy-of-unpaid", "uetr", "none", ""
+    yield "later-date", "uetr", "marker", "queue"
+    for case in list_long_cases():
+        yield pytest.param(*case, marks=pytest.mark.long)
+
+
+def list_long_cases():
+    for proof in "both", "none":
+        yield "later-date", "uetr", proof, "queue restore"
+        yield "reused-uetr", "uetr", proof, "hold restore"
+        yield "copy", "any", proof, "hold restore"
+    for old, new in ("any", "txid"), ("any", "uetr"), ("txid", "any"), ("txid", "uetr"):
+        yield "copy", old, "marker", f"{new} restore"
+    for pair, proof in product(PAIRS, ("both", "commitment", "marker", "none")):
         forms = {"uetr" if order.has_uetr else "txid" for order in PAIRS[pair]}
         for payment_id in "any", *sorted(forms):
-            yield pytest.param(pair, payment_id, proof, ALL_FAULTS, marks=pytest.mark.long)
+            yield pair, payment_id, proof, ALL_FAULTS
 
 
 @pytest.mark.parametrize(("pair", "payment_id", "proof", "faults"), list(list_cases()))
@@ -81,14 +95,14 @@ def test_every_payment_is_paid_at_most_once_and_ends_with_a_true_status(
     ("holder", "status"),
     [(Holder.SELF, "ACSC"), (Holder.ANSWERED, "PDNG"), (Holder.UNSIGNED, "PDNG")],
 )
-def test_amount_and_payee_of_a_manual_payment_settle_only_one_message(holder, status):
+def test_amount_and_payee_of_an_ordered_return_settle_only_one_message(holder, status):
     amount = Amount("EUR", 1_00)
     evidence = Evidence(
         PaymentUse(Settlement(1, ""), PAYEE, amount),
         rival=None if holder is Holder.SELF else Rival.STORED,
         amount=amount,
         payee=PAYEE,
-        paid_fingerprint=b"",
+        is_ordered_return=True,
         confirmation=Confirmation.IMPOSSIBLE,
     )
     assert next_step.decide_next_step(Facts(evidence, holder=holder)).verdict.status == status
@@ -114,7 +128,7 @@ def read_as_unused(patch, kind):
 
 
 def compare_copy_by_amount(patch):
-    changes = {"paid_fingerprint": b"", "confirmation": Confirmation.IMPOSSIBLE}
+    changes = {"paid_fingerprint": None, "confirmation": Confirmation.GIVEN}
     distort_evidence(patch, lambda evidence: evidence.is_copy, **changes)
 
 
@@ -123,15 +137,25 @@ def compare_totals(patch):
 
 
 def record_am05_for_unpaid_id(patch):
-    patch.setattr(next_step, "_NEITHER_PAID", comparison.REUSED_UETR)
+    patch.setattr(next_step, "NEITHER_PAID", comparison.REUSED_UETR)
 
 
 def compare_by_amount_after_rotation(patch):
     distort_evidence(
         patch,
         lambda evidence: comparison._match_fingerprint(evidence) is None,
-        paid_fingerprint=b"",
+        confirmation=Confirmation.GIVEN,
     )
+
+
+def trust_missing_fingerprint(patch):
+    distort_evidence(
+        patch, lambda evidence: not evidence.paid_fingerprint, confirmation=Confirmation.GIVEN
+    )
+
+
+def ignore_resolution(patch):
+    distort_evidence(patch, lambda _: True, is_resolved_as_paid=None)
 
 
 def take_holder_for_paid(patch):
@@ -177,7 +201,9 @@ def pay_remembered_id(patch):
         (take_holder_for_paid, ("other-amount", "uetr", "commitment", "restore"), ["false AM05"]),
         (trust_late_claim, ("copy-of-unpaid", "txid", "marker", ""), ["false AM05"]),
         (repeat_am05_to_status_request, ("other-amount", "uetr", "marker", ""), ["no end"]),
+        (trust_missing_fingerprint, ("copy-of-unpaid", "uetr", "none", ""), ["false ACSC"]),
         # Each of these removes a safeguard.
+        (ignore_resolution, ("copy-of-unpaid", "uetr", "none", ""), ["no end"]),
         (reject_without_marker, ("totals", "uetr", "marker", ""), ["false RJCT"]),
         (skip_claim, ("copy", "any", "marker", ""), ["paid twice", "false RJCT"]),
         (

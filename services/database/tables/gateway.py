@@ -6,7 +6,18 @@ Any change requires a migration in `services/database/migrations/versions`.
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from sqlalchemy import Boolean, Column, Index, Integer, LargeBinary, SmallInteger, String, Table
+from sqlalchemy import (
+    BigInteger,
+    Boolean,
+    Column,
+    Index,
+    Integer,
+    LargeBinary,
+    SmallInteger,
+    String,
+    Table,
+    literal_column,
+)
 
 from tallystick.services.personal_data.tables import NUMBER, STORE
 
@@ -32,6 +43,8 @@ class SearchTokens(NamedTuple):
     end_to_end_token: bytes | None = None
     reference_token: bytes | None = None
     transaction_token: bytes | None = None
+    instruction_token: bytes | None = None
+    message_token: bytes | None = None
 
 
 def token_columns() -> list[Column[bytes]]:
@@ -54,6 +67,9 @@ MESSAGES: Final = Table(
     Column("due_ms", NUMBER),
     *token_columns(),
     Column("is_urgent", Boolean),
+    Column("unproven_id", LargeBinary),
+    Column("unproven_ms", BigInteger),
+    Column("is_resolved_as_paid", Boolean),
 )
 """Received messages, in order of arrival.
 
@@ -63,6 +79,8 @@ MESSAGES: Final = Table(
 - `due_ms`: when to process the message next, or NULL if nothing is scheduled. An instance claims a
   message by moving this forward.
 - `is_urgent`: true if `instant_terms.is_urgent`, and otherwise NULL.
+- `unproven_id`, `unproven_ms`: the ledger id whose evidence is missing, and since when.
+- `is_resolved_as_paid`: an operator's resolution (`unproven_messages`), or NULL.
 """
 for _name in SearchTokens._fields:
     Index(f"iso_messages_{_name}", MESSAGES.c[_name])
@@ -71,6 +89,19 @@ Index("iso_messages_due", MESSAGES.c.due_ms, sqlite_where=_OPEN, postgresql_wher
 IS_URGENT: Final = MESSAGES.c.is_urgent.is_not(None)
 _URGENT: Final = _OPEN & IS_URGENT
 Index("iso_messages_urgent", MESSAGES.c.due_ms, sqlite_where=_URGENT, postgresql_where=_URGENT)
+IS_STATUS_REQUEST: Final = literal_column("substr(name, 1, 8)") == literal_column("'pacs.028'")
+"""A query uses a partial index only if it repeats the condition without parameters."""
+_REQUESTS: Final = _OPEN & IS_STATUS_REQUEST
+Index(
+    "iso_messages_requests", MESSAGES.c.due_ms, sqlite_where=_REQUESTS, postgresql_where=_REQUESTS
+)
+_UNPROVEN: Final = MESSAGES.c.unproven_id.is_not(None)
+Index(
+    "iso_messages_unproven",
+    MESSAGES.c.unproven_id,
+    sqlite_where=_UNPROVEN,
+    postgresql_where=_UNPROVEN,
+)
 _CHECKED: Final = MESSAGES.c.state == int(State.CHECKED)
 Index("iso_messages_checked", MESSAGES.c.file, sqlite_where=_CHECKED, postgresql_where=_CHECKED)
 

@@ -51,7 +51,7 @@ CONFIRMED_MAX: Final = 10_000
 """Number of its own latest statuses that a process repeats without asking the ledger again."""
 SECOND_RETURN_TEXT: Final = (
     "This payment has another return, and only one can settle. Request its status with a pacs.028. "
-    "Send any rest as a pacs.009 with a new UETR, and then close a recall with a camt.029 (ARDT)."
+    "Send any rest with `tallystick refund` or Wallet.refund, which cannot exceed the payment."
 )
 
 log = structlog.get_logger("iso")

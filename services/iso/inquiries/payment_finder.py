@@ -79,6 +79,9 @@ class PaymentFinder:
         A restore may have lost an undecided hit with its message, so such a rejection is withheld.
         """
         payment = await self._find_claimed(original)
+        if payment and payment.row and defers_to_id(payment.verdict):
+            correction = await self.reads.correct_duplicate(payment.row)
+            return payment._replace(verdict=correction or payment.verdict)
         if payment and payment.key and payment.row is None and payment.verdict.status == REJECTED:
             is_recalled = payment.verdict.reason == RECALLED.reason
             if not is_recalled and await self.reads.may_have_lost_hits():

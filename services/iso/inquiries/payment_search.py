@@ -1,7 +1,7 @@
 """Searches the store for payments by the ids from which no ledger id follows.
 
-A `TxId` or an end-to-end id need not be unique, so the other ids, the amount and the value date
-that a request gives must match too.
+Such an id need not be unique, so the other ids, the amount and the value date that a request gives
+must match too.
 """
 
 from typing import Final
@@ -48,15 +48,22 @@ _NOT_INDEXED: Final = Verdict(
 def search_keys(
     connection: Connection, vault: Vault, table: Table, original: Original
 ) -> list[bytes] | Verdict:
-    """Return the keys of the messages that have the `TxId` of a request, or else its end-to-end
-    id. Return PDNG if that list would be incomplete.
+    """Return the keys of the messages that have the most specific id of a request. Return PDNG if
+    that list would be incomplete.
     """
-    if not is_index_complete(connection, table):
+    texts = {
+        "transaction_token": original.ids.transaction,
+        "end_to_end_token": original.ids.end_to_end,
+        "instruction_token": original.ids.instruction,
+        "message_token": original.message_id,
+    }
+    name = next((name for name, text in texts.items() if text not in NO_TRANSACTION_IDS), None)
+    if name is None:
+        return []
+    if not is_index_complete(connection, table.c[name]):
         return _NOT_INDEXED
-    column, text = table.c.transaction_token, original.ids.transaction
-    if text in NO_TRANSACTION_IDS:
-        column, text = table.c.end_to_end_token, original.ids.end_to_end
-    query = select(table.c.key).where(column.in_(compute_text_tokens(vault, text or "")))
+    tokens = compute_text_tokens(vault, texts[name] or "")
+    query = select(table.c.key).where(table.c[name].in_(tokens))
     keys = list(connection.scalars(query.limit(MATCHES_MAX + 1)))
     return AMBIGUOUS if len(keys) > MATCHES_MAX else keys
 
@@ -88,7 +95,8 @@ def _may_mean_other_debtor(message: Message, asked: AskedPayment) -> bool:
     """Return whether only the `TxId` matches, which each debtor agent chooses independently."""
     original, agent = asked.original, extract_details(message).debtor_agent
     is_other_agent = asked.has_default_agent and is_same_bank(agent, original.debtor_agent) is False
-    return is_other_agent and original.ids.end_to_end in NO_TRANSACTION_IDS
+    has_transaction_id = original.ids.transaction not in NO_TRANSACTION_IDS
+    return is_other_agent and has_transaction_id and original.ids.end_to_end in NO_TRANSACTION_IDS
 
 
 def list_requested_types(original: Original) -> tuple[str, ...]:

@@ -33,7 +33,7 @@ UNKNOWN: Final = Verdict(
 _NOT_STORED: Final = Verdict(
     PENDING,
     None,
-    "No stored payment has this end-to-end id, but it may have been paid. Give its UETR or TxId.",
+    "No stored payment has this id, but it may have been paid. Give its UETR or TxId.",
 )
 _NOT_A_PAYMENT: Final = Verdict(
     PENDING,

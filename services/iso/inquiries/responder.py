@@ -110,6 +110,16 @@ class InquiryResults:
     """Numbers of messages to retry later, for example when the books service has caught up."""
 
 
+class InquiryResponder(Protocol):
+    """Answers non-payment messages, such as status requests and recalls."""
+
+    async def answer(
+        self, inquiries: Sequence[tuple[message_store.MessageRow, Message]]
+    ) -> InquiryResults:
+        """Return the responses that are available now. Messages without a final one are retried."""
+        ...
+
+
 @dataclass(frozen=True, slots=True)
 class InquiryHandler:
     """Answers status requests, recalls and report requests. Implements `InquiryResponder`."""
@@ -358,7 +368,9 @@ class InquiryHandler:
             if status is not None and status.is_waiting and verdict.status == REJECTED:
                 return key, status  # screening withholds the rejection of this attempt
             return last_id, verdict
-        return key, outcome if status is None else status
+        if status is None or (status.is_unverifiable and outcome.status == SETTLED):
+            return key, outcome  # a recall must not wait for an operator
+        return key, status
 
     async def _needs_cover_payment(self, row: message_store.MessageRow | None) -> bool:
         """Return whether a stored payment is a pacs.008 that a covering pacs.009 settles."""

@@ -26,7 +26,7 @@ from tallystick.services.iso.payment.approval_requests import status_for_approva
 from tallystick.services.iso.payment.payment_attempts import needs_attempt_assignment
 from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
-from tallystick.services.iso.status.lookups import Unused
+from tallystick.services.iso.status.lookups import MarkerUse, Unused
 from tallystick.services.iso.status.markers import Claim
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import SharedLookup
@@ -66,6 +66,13 @@ class SharedReads:
     async def may_have_lost_hits(self) -> bool:
         """Return whether a restore may have lost an undecided hit."""
         return await self._database.read(_may_have_lost_hits)
+
+    async def correct_duplicate(self, row: MessageRow) -> Verdict | None:
+        """See `StoredStatuses.correct_duplicate`."""
+        message, lookup = await self.messages.get(row), await self.ledger_ids.get(row.key)
+        if message is None or not isinstance(lookup, MarkerUse):
+            return None
+        return await self._stored_statuses.correct_duplicate((row, message), lookup)
 
     async def _read_rows(self, keys: Sequence[bytes]) -> dict[bytes, MessageRow]:
         return await self._database.read(message_store.find_messages, keys)

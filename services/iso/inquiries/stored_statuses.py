@@ -15,11 +15,12 @@ import structlog
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.status_writer import parse_status
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.iso.delivery.responses import GatewayResponses, StatusUpdate
-from tallystick.services.iso.inquiries.indexed_settlements import confirm_settlements
+from tallystick.services.iso.inquiries.indexed_outcomes import confirm_outcomes
 from tallystick.services.iso.messages.message_ids import (
     PAYMENT_CONTENT_TYPES,
     get_uetr,
@@ -33,11 +34,19 @@ from tallystick.services.iso.messages.payment_status import (
     SETTLED,
     Verdict,
 )
+from tallystick.services.iso.messages.transaction_ids import lacks_uetr
 from tallystick.services.iso.payment.ledger_status import Candidate
+from tallystick.services.iso.payment.payment_lookup import may_bank_have_paid
 from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
 from tallystick.services.iso.payment.step_plan import plan_steps
-from tallystick.services.iso.status.comparison import Evidence, Match, Rival, compare_message
+from tallystick.services.iso.status.comparison import (
+    Evidence,
+    Match,
+    Rival,
+    compare_message,
+    correct_duplicate_status,
+)
 from tallystick.services.iso.status.lookups import (
     Lookup,
     MarkerUse,
@@ -82,6 +91,7 @@ class StoredStatuses:
     ledger: Ledger
     processor: PaymentProcessor
     books: Books
+    bank: int
 
     async def find_corrections(self, rows: Sequence[MessageRow]) -> list[StatusUpdate]:
         """Return the status to report for each payment whose final response is not confirmed."""
@@ -116,6 +126,24 @@ class StoredStatuses:
                 self.answers.metrics.damaged_records.inc()
             statuses.append(CheckedStatus((row, message), verdict, is_confirmed))
         return statuses
+
+    async def correct_duplicate(self, payment: PaymentWithRow, lookup: Lookup) -> Verdict | None:
+        """Return a rejection if a message that no claim contests has an AM05 without a payment."""
+        row, message = payment
+        # A payment with a UETR may have made no claim, and a signed message skips the claims.
+        may_be_paid = lacks_uetr(message) or row.signed is not None
+        if not may_be_paid:
+            account = self.ledger.wallet.account
+            try:
+                may_be_paid = await self.books.run_query(
+                    may_bank_have_paid, self.bank, account, row.key
+                )
+            except Refused:  # the books are not ready
+                return None
+        evidence = Evidence(lookup, is_resolved_as_paid=row.is_resolved_as_paid)
+        if (verdict := correct_duplicate_status(evidence, may_be_paid)) is None:
+            return None
+        return (await self.processor.withhold([payment], {row.number: verdict}))[row.number]
 
     async def _fetch_statuses(
         self, payments: Sequence[PaymentWithRow], stored: StatusesByMessage
@@ -174,13 +202,26 @@ class StoredStatuses:
         verdict = compare_message(evidence[row.number]).verdict
         return verdict if verdict.is_final else LEDGER_UNAVAILABLE
 
+    async def _confirm_in_bulk(
+        self, payments: Sequence[PaymentWithRow], stored: StatusesByMessage
+    ) -> dict[bytes, Lookup]:
+        """A rejection is left out if a former account or a former id may have paid instead."""
+        check = self.ledger.before
+        has_one_account = check.load_former_accounts is None and not check.former_accounts
+        paid_ids, rejected_ids = [], []
+        for row, message in payments:
+            status = stored[row.number].status if row.number in stored else PENDING
+            if status == SETTLED:
+                paid_ids.append(row.key)
+            elif status == REJECTED and has_one_account and get_uetr(message):
+                rejected_ids.append(row.key)
+        return await confirm_outcomes(self.books, self.ledger.wallet, paid_ids, rejected_ids)
+
     async def _look_up(
         self, payments: Sequence[PaymentWithRow], stored: StatusesByMessage
     ) -> dict[bytes, Lookup]:
         """Look payments up by key. A stored rejection that the ledger lacks is recorded there."""
-        paid = {number for number, verdict in stored.items() if verdict.status == SETTLED}
-        paid_ids = [row.key for row, _ in payments if row.number in paid]
-        confirmed = await confirm_settlements(self.books, self.ledger.wallet, paid_ids)
+        confirmed = await self._confirm_in_bulk(payments, stored)
         payments = [payment for payment in payments if payment[0].key not in confirmed]
         lookups = {**confirmed, **await self.processor.statuses.look_up(payments)}
         keys_by_payer = defaultdict[AccountId, list[bytes]](list)

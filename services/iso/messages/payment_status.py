@@ -46,7 +46,7 @@ class Verdict:
     recheck_ms: int = 0
     """How long the payment needs no attention, if that is known."""
     is_unverifiable: bool = False
-    """The id has settled, and nothing can prove any more for which message."""
+    """The evidence for a final status may be lost, so an operator can resolve the message."""
 
     @property
     def is_final(self) -> bool:

@@ -21,8 +21,6 @@ from tallystick.services.iso.status.lookups import (
     MarkerUse,
     PaymentUse,
     Unavailable,
-    Unused,
-    get_note,
     get_receipt,
 )
 from tallystick.services.iso.status.markers import Fingerprint
@@ -58,8 +56,8 @@ async def add_paid_fingerprints(
             fingerprint = await check.find_indexed_note(id_, prefixes)
         elif marker_id is None:
             fingerprint = receipt.payload_root
-        elif isinstance(marker := markers[marker_id], Unused | MarkerUse):
-            fingerprint = get_note(marker)
+        elif isinstance(marker := markers[marker_id], MarkerUse):
+            fingerprint = marker.note
         elif isinstance(marker, Unavailable):
             lookup = marker
         results.append(replace(evidence, lookup=lookup, paid_fingerprint=fingerprint))

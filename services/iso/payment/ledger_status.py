@@ -195,10 +195,13 @@ class LedgerStatus:
             evidence[row.number] = replace(evidence[row.number], amount=leg[0], payee=leg[1])
             if is_settled_payment(candidate.evidence.lookup):
                 settled.append((replace(row, key=candidate.id), message, route, amount))
-        if not settled:
-            return evidence
-        evidence |= await self._add_fingerprints(settled, evidence)
-        return evidence | await self._add_confirmations(settled, evidence)
+        if settled:
+            evidence |= await self._add_fingerprints(settled, evidence)
+            evidence |= await self._add_confirmations(settled, evidence)
+        for row, *_ in candidates:  # last, so that it keeps no other source from being consulted
+            if (is_paid := row.is_resolved_as_paid) is not None:
+                evidence[row.number] = replace(evidence[row.number], is_resolved_as_paid=is_paid)
+        return evidence
 
     async def _gather_original_evidence(
         self, originals: Sequence[PaymentWithRow], reported: Mapping[int, Verdict]
@@ -263,9 +266,8 @@ class LedgerStatus:
                 continue
             result = compare_message(evidence).match
             if route.is_ordered_return and result is not Match.SAME:
-                # The gateway rebuilds such a return with the current date, so its content varies.
                 results[row.number] = replace(
-                    evidence, paid_fingerprint=b"", confirmation=Confirmation.IMPOSSIBLE
+                    evidence, is_ordered_return=True, confirmation=Confirmation.IMPOSSIBLE
                 )
             elif result is Match.UNPROVEN and evidence.payee == payment.payee:
                 root = payment.commitment or ZERO

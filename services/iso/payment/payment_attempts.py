@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from sqlalchemy import Connection
 
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.proofs.uetr_ids import next_attempt_id
+from tallystick.network.proofs.uetr_ids import list_attempt_ids
 from tallystick.services.database.store.payment_traces import copy_trace
 from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.messages.execution_dates import value_date
@@ -40,8 +40,8 @@ from tallystick.services.iso.payment.step_plan import StepPlan, plan_steps
 from tallystick.services.iso.payment.transaction_claims import TransactionClaims
 from tallystick.services.iso.status.claims import Standing, classify_claim
 from tallystick.services.iso.status.comparison import Evidence, Rival, get_id_status
-from tallystick.services.iso.status.lookups import Lookup, Unknown, Unused
-from tallystick.services.iso.status.next_step import Action, Facts, Holder
+from tallystick.services.iso.status.lookups import Lookup, Remembered, Unknown, Unused
+from tallystick.services.iso.status.next_step import Action, Facts, Holder, find_later_attempt
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.stored_messages import decrypt_messages
 from tallystick.services.personal_data.vault import Vault
@@ -67,6 +67,8 @@ class Assignments:
     moved: list[PaymentWithRow] = field(default_factory=list)
     """Messages that now have the id of their attempt, and are ready to be processed."""
     rejections: StatusesByMessage = field(default_factory=dict)
+    unproven: list[PaymentWithRow] = field(default_factory=list)
+    """Messages whose evidence may be lost."""
 
 
 def needs_attempt_assignment(message: Message, verdict: Verdict) -> bool:
@@ -124,6 +126,8 @@ class PaymentAttempts:
             verdict = answers.get(row.number)
             if verdict and verdict.is_final and await self._assign_conflict_key(row, message, None):
                 result.rejections[row.number] = verdict
+            elif verdict and verdict.is_unverifiable:
+                result.unproven.append((row, message))
         return result
 
     async def _plan_steps(
@@ -191,11 +195,10 @@ class PaymentAttempts:
             dates = await self._record_missed_value_dates(missed, holders)
             next_candidates = []
             for id_, row, message in candidates:
-                if isinstance(lookups[id_], Unknown) or (id_ in missed and id_ not in dates):
+                if _hides_attempt(lookups[id_], id_, row) or (id_ in missed and id_ not in dates):
                     continue
-                is_later = id_ in dates and value_date(message) > dates[id_]
-                if is_later and get_uetr(message) and (next_id := next_attempt_id(id_)):
-                    next_candidates.append((bytes(next_id), row, message))
+                if next_id := find_later_attempt(id_, message, dates.get(id_)):
+                    next_candidates.append((next_id, row, message))
                 else:
                     attempts[row.number] = Attempt(id_, holders.get(id_), lookups[id_])
             candidates = next_candidates
@@ -276,3 +279,12 @@ class PaymentAttempts:
     ) -> list[Message | None]:
         pairs = [(row.people, row.sealed) for row in rows]
         return await asyncio.to_thread(decrypt_messages, self._vault, pairs)
+
+
+def _hides_attempt(lookup: Lookup, id_: bytes, row: message_store.MessageRow) -> bool:
+    """Return whether a message must wait for a better lookup of an attempt. One whose block is lost
+    counts as the last attempt, unless the message has already passed it.
+    """
+    if isinstance(lookup, Remembered):
+        return row.key != id_ and row.key in list_attempt_ids(id_)
+    return isinstance(lookup, Unknown)

@@ -121,12 +121,20 @@ def find_outcome_for_used_id(snapshot: ReadSnapshot, account: bytes, id_: bytes)
 
 def find_indexed_use(snapshot: ReadSnapshot, account: bytes, id_: bytes) -> IdUse | None:
     """Like `find_outcome_for_used_id`, but disregard gaps."""
+    return find_indexed_uses(snapshot, account, [id_]).get(id_)
+
+
+def find_indexed_uses(
+    snapshot: ReadSnapshot, account: bytes, ids: Sequence[bytes]
+) -> dict[bytes, IdUse]:
+    """Like `find_indexed_use`, for several ids. One may be omitted if another was used twice."""
     blocks = snapshot.tables.blocks.c
     payments, assets = snapshot.tables.payments.c, snapshot.tables.assets.c
     payer = snapshot.tables.accounts.alias("payer")
     payee = snapshot.tables.accounts.alias("payee")
-    row = snapshot.connection.execute(
+    rows = snapshot.connection.execute(
         select(
+            payments.id,
             payments.status,
             payments.reason,
             payments.position,
@@ -143,16 +151,35 @@ def find_indexed_use(snapshot: ReadSnapshot, account: bytes, id_: bytes) -> IdUs
         .outerjoin(payee, payee.c.number == payments.payee)
         .outerjoin(snapshot.tables.assets, assets.number == payments.asset)
         .where(
-            payments.id_end == id_suffix(id_),
-            payments.id == id_,
+            payments.id_end.in_({id_suffix(id_) for id_ in ids}),
+            payments.id.in_(ids),
             payer.c.account == account,
             or_(payments.kind != SEIZE, payments.amount_minor.is_(None)),
             payments.reason.not_in([reason.number for reason in _ID_UNUSED_REASONS]),
         )
         .order_by(payments.status != int(Status.SETTLED), payments.position.desc())
-        .limit(1)
-    ).one_or_none()
-    return None if row is None else IdUse(*row)
+        .limit(len(ids))
+    ).all()
+    return {id_: IdUse(*columns) for id_, *columns in reversed(rows)}
+
+
+def may_bank_have_paid(snapshot: ReadSnapshot, bank: int, account: bytes, id_: bytes) -> bool:
+    """Return whether any account of a bank may have paid an id that `account` has refused.
+
+    It has not if the books are complete up to that refusal, and every use of the id has failed.
+    """
+    if snapshot.gaps or find_indexed_use(snapshot, account, id_) is None:
+        return True
+    payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts.c
+    ids = list_attempt_ids(id_)
+    query = select(payments.position).where(
+        payments.id_end.in_({id_suffix(attempt_id) for attempt_id in ids}),
+        payments.id.in_(ids),
+        payments.status.not_in([int(Status.REJECTED), int(Status.EXPIRED)]),
+        accounts.number == payments.payer,
+        accounts.participant == bank,
+    )
+    return snapshot.connection.scalar(query.limit(1)) is not None
 
 
 def find_accompanying_note(

@@ -159,7 +159,7 @@ class PaymentProcessor:
         self._zone = zone
         self._screening = screening
         screening.is_instant = ledger.instant.has_deadline
-        self._withhold = partial(screening.withhold_rejections, ledger.wallet.account)
+        self.withhold = partial(screening.withhold_rejections, ledger.wallet.account)
         self.screen_rejected = partial(screening.screen_rejected, ledger.wallet.account)
         self._lost = LostRecords(ledger.wallet, self.statuses, ledger.customers, screening)
 
@@ -240,7 +240,8 @@ class PaymentProcessor:
             )
             unsigned.append((replace(row, signed=None), message))
         if plan.answers:
-            answered = [payment for payment in on_ledger if payment[0].number in plan.answers]
+            answered = [item for item in payments if facts[item[0].number].has_own_outcome]
+            answered = [item for item in answered if item[0].number in plan.answers]
             yield plan.answers | await self._annotate_statuses(answered, plan.answers)
         blocked = await self._ledger.claims.claim_msg_ids(unsigned)
         stopped = [
@@ -263,7 +264,7 @@ class PaymentProcessor:
         task.add_done_callback(lambda _: reports.put_nowait(None))
         try:
             while (verdicts := await reports.get()) is not None:
-                yield await self._withhold(payments, verdicts)
+                yield await self.withhold(payments, verdicts)
             task.result()
         finally:
             task.cancel()
@@ -272,7 +273,7 @@ class PaymentProcessor:
         """Return the status of an unreadable payment, or None if its id is unused."""
         lookup = (await self._ledger.before.look_up([row.key]))[row.key]
         verdicts = {} if isinstance(lookup, Unused) else {row.number: get_id_status(lookup)}
-        return (await self._withhold([(row, None)], verdicts)).get(row.number)
+        return (await self.withhold([(row, None)], verdicts)).get(row.number)
 
     async def resolve_used_id_statuses(
         self, payments: Sequence[PaymentWithRow], lookups: Lookups
@@ -285,7 +286,7 @@ class PaymentProcessor:
         self, payments: Sequence[PaymentWithRow], verdicts: StatusesByMessage
     ) -> StatusesByMessage:
         """Withhold the rejections that await screening, and warn of deadlines."""
-        verdicts = await self._withhold(payments, verdicts)
+        verdicts = await self.withhold(payments, verdicts)
         now_ms = self._wallet.now_ms()
         return {
             row.number: await self._value_dates.add_deadline_warning(

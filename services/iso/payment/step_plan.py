@@ -1,6 +1,7 @@
 """Groups a batch of messages by their next steps, so that each step is carried out in bulk."""
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import NamedTuple, TypeAlias, assert_never
 
 from tallystick.services.iso.messages.payment_status import Verdict
@@ -49,8 +50,9 @@ def plan_obstructed(payments: Sequence[Obstructed]) -> StepPlan:
     """Decide again for messages that cannot be paid. Each gets an answer or a refusal."""
     facts = {}
     for (row, _), cause in payments:
+        evidence = Evidence(Unused(), is_resolved_as_paid=row.is_resolved_as_paid)
         if isinstance(cause, Rival):
-            facts[row.number] = Facts(Evidence(Unused(), rival=cause))
+            facts[row.number] = Facts(replace(evidence, rival=cause))
         else:
-            facts[row.number] = Facts(Evidence(Unused()), obstacle=cause)
+            facts[row.number] = Facts(evidence, obstacle=cause)
     return plan_steps([payment for payment, _ in payments], facts)

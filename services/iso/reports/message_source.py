@@ -23,7 +23,7 @@ from tallystick.services.database.payment_messages import (
 )
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.customers import CUSTOMER_LIMITS
-from tallystick.services.database.tables.gateway import MESSAGES, SearchTokens
+from tallystick.services.database.tables.gateway import MESSAGES
 from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.messages.data_subjects import bank_identifier
 from tallystick.services.iso.messages.payment_status import REJECTED
@@ -139,7 +139,8 @@ class GatewayMessages:
 
 
 def _search_token_condition(table: Table, tokens: tuple[bytes, ...]) -> ColumnElement[bool]:
-    return or_(*(table.c[name].in_(tokens) for name in SearchTokens._fields))
+    columns = table.c["end_to_end_token", "reference_token", "transaction_token"]
+    return or_(*(column.in_(tokens) for column in columns))
 
 
 def read_rejections(

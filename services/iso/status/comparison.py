@@ -2,6 +2,7 @@
 
 No other module gives an outgoing payment ACSC or AM05. ACSC needs proof that the payment was made
 for this message, and AM05 needs proof of a different one. Everything else is unproven, and PDNG.
+An operator's resolution counts only where no other evidence decides.
 """
 
 from dataclasses import dataclass, replace
@@ -16,6 +17,7 @@ from tallystick.services.iso.messages.payment_status import (
     REJECTED,
     SETTLED,
     Verdict,
+    gateway_rejection_status,
     recorded_rejection_status,
 )
 from tallystick.services.iso.status.lookups import (
@@ -27,6 +29,8 @@ from tallystick.services.iso.status.lookups import (
     Settlement,
     Unavailable,
     Unused,
+    get_note,
+    is_settled_payment,
 )
 from tallystick.services.iso.status.markers import Refusal
 
@@ -85,8 +89,14 @@ class Evidence:
     fingerprints: tuple[bytes, ...] = ()
     """The message's, under each search secret and with each form of its header's totals."""
     paid_fingerprint: bytes | None = None
-    """The payment's. It is empty if the payment provably has none, and None if that is unknown."""
+    """The payment's, if it has one that can still be read."""
     confirmation: Confirmation = Confirmation.OUTSTANDING
+    is_ordered_return: bool = False
+    """Whether officers have ordered this return. The gateway rebuilds its message with the current
+    date, and the id, amount and payee are the whole order.
+    """
+    is_resolved_as_paid: bool | None = None
+    """What an operator has found in the bank's other records, if anything."""
 
 
 class Comparison(NamedTuple):
@@ -125,6 +135,15 @@ _DUPLICATE_STATUSES: Final = {
         "again."
     ),
 }
+NEITHER_PAID: Final = gateway_rejection_status(
+    "NARR",
+    "Two different messages had this payment's id, and neither was paid. The id cannot be used "
+    "again.",
+)
+RESOLVED_AS_UNPAID: Final = gateway_rejection_status(
+    "MS03", "An operator has found that the payment was not made. Its id cannot be used again."
+)
+"""The lost reason may have been a sanctions hit, so this has the same code."""
 _NOT_ON_LEDGER: Final = Verdict(PENDING, None, "The payment has not reached the ledger yet.")
 _ORIGINAL_NOT_PAID: Final = Verdict(
     PENDING,
@@ -137,12 +156,13 @@ _UNCONFIRMED: Final = Verdict(
     None,
     "Do not pay again: this UETR and amount have settled. The payee's bank has not confirmed that "
     "it was for this message.",
+    is_unverifiable=True,
 )
 _UNVERIFIABLE: Final = Verdict(
     PENDING,
     None,
-    "Do not pay again: this UETR and amount have settled. The gateway no longer has proof that it "
-    "was for this message. Request the UETR's status with a pacs.028.",
+    "Do not pay again: this UETR and amount have settled. The gateway has no proof that it was for "
+    "this message. An operator must run `tallystick iso resolve`.",
     recheck_ms=60_000,
     is_unverifiable=True,
 )
@@ -150,6 +170,18 @@ _UNVERIFIABLE: Final = Verdict(
 
 def compare_message(evidence: Evidence) -> Comparison:
     """Return whether the transaction that has an id stands for a message, and its status."""
+    comparison, lookup = _compare_with_lookup(evidence), evidence.lookup
+    if evidence.is_resolved_as_paid is None or not comparison.verdict.is_unverifiable:
+        return comparison
+    if settled := _find_settled_status(lookup):
+        same = Comparison(Match.SAME, settled)
+        return same if evidence.is_resolved_as_paid else _conclude_different(evidence)
+    if evidence.is_resolved_as_paid:  # under another id, because this one has failed
+        return _conclude_different(evidence)
+    return _compare_with_rejection(evidence, RESOLVED_AS_UNPAID, has_same_amount=True)
+
+
+def _compare_with_lookup(evidence: Evidence) -> Comparison:
     match lookup := evidence.lookup:
         case Unused():
             if evidence.rival:
@@ -162,7 +194,8 @@ def compare_message(evidence: Evidence) -> Comparison:
             status = SETTLED if lookup.is_settled else REJECTED
             if evidence.reported and evidence.reported.status == status:
                 return Comparison(Match.SAME, evidence.reported)
-            return Comparison(Match.UNPROVEN, Verdict(PENDING, None, lookup.reason))
+            verdict = Verdict(PENDING, None, lookup.reason, is_unverifiable=True)
+            return Comparison(Match.UNPROVEN, verdict)
         case MarkerUse():
             if (code := Refusal.decode_note(lookup.note)) is None:
                 return _conclude_different(evidence)
@@ -187,14 +220,32 @@ def get_id_status(lookup: Lookup) -> Verdict:
 
 def defers_to_id(verdict: Verdict) -> bool:
     """Return whether a message's status tells the hub to request the status of its id."""
-    return verdict.reason == DUPLICATE_UETR or verdict.is_unverifiable
+    return verdict.reason == DUPLICATE_UETR
 
 
 def find_inquiry_status(verdict: Verdict, lookup: Lookup) -> Verdict | None:
     """Return the answer to a status request for an id, if it is not its stored message's status."""
     if defers_to_id(verdict) and not isinstance(lookup, Unused | MarkerUse):
-        return get_id_status(lookup)
+        return _find_settled_status(lookup) or get_id_status(lookup)
     return None
+
+
+def correct_duplicate_status(evidence: Evidence, may_be_paid_elsewhere: bool) -> Verdict | None:
+    """Return the answer to a status request for an id whose recorded AM05 points to no payment.
+
+    The marker proves that the gateway's account has not paid the id. `may_be_paid_elsewhere` says
+    whether another account, or the message's other form, may have been used instead.
+    """
+    if Refusal.decode_note(get_note(evidence.lookup)) != DUPLICATE_UETR:
+        return None
+    is_unpaid = not may_be_paid_elsewhere or evidence.is_resolved_as_paid is False
+    return NEITHER_PAID if is_unpaid else None
+
+
+def _find_settled_status(lookup: Lookup) -> Verdict | None:
+    if isinstance(lookup, Remembered) and lookup.is_settled:
+        return Verdict(SETTLED)
+    return get_id_status(lookup) if is_settled_payment(lookup) else None
 
 
 def _compare_with_settlement(
@@ -205,8 +256,10 @@ def _compare_with_settlement(
     same, different = Comparison(Match.SAME, settled), _conclude_different(evidence)
     if evidence.is_own_transaction:
         return same
-    if (is_same := _match_fingerprint(evidence)) is not None:
-        return same if is_same else different
+    if is_same := _match_fingerprint(evidence):
+        return same
+    if is_same is False and not evidence.is_ordered_return:
+        return different
     if _was_reported(evidence, SETTLED):
         return same
     if evidence.rival is Rival.PAID or not _has_same_amount(evidence, payment):
@@ -219,14 +272,13 @@ def _compare_with_settlement(
         return Comparison(Match.UNPROVEN, replace(_UNCONFIRMED, text=text))
     if evidence.confirmation is Confirmation.GIVEN:
         return same
+    if evidence.is_ordered_return and evidence.rival is None:
+        return same
     is_claimed = evidence.rival is Rival.TRANSACTION_ID
     if is_claimed and evidence.confirmation is not Confirmation.OUTSTANDING:
         return different
     if evidence.confirmation is not Confirmation.IMPOSSIBLE:  # 0.4.0 also refuses a true resend
         return Comparison(Match.UNPROVEN, _UNCONFIRMED)
-    # A payment without a message, as by `tallystick pay --uetr`, stands only for the id's holder.
-    if evidence.paid_fingerprint == b"" and evidence.rival is None:
-        return same
     return Comparison(Match.UNPROVEN, _UNVERIFIABLE)
 
 

@@ -26,7 +26,7 @@ class Unavailable:
 
 @dataclass(frozen=True, slots=True)
 class Remembered:
-    """The transaction's block is pruned, and f+1 validators remember only how it ended."""
+    """f+1 validators confirm only how the transaction ended, as when its block is pruned."""
 
     is_settled: bool
     reason: str

@@ -6,17 +6,24 @@ one message per key.
 """
 
 from dataclasses import dataclass, replace
+from datetime import date
 from enum import Enum, auto
 from typing import Final, NamedTuple, TypeAlias
 
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.proofs.uetr_ids import next_attempt_id
+from tallystick.services.iso.messages.execution_dates import value_date
+from tallystick.services.iso.messages.message_ids import get_uetr
 from tallystick.services.iso.messages.payment_status import (
     PENDING,
     REJECTED,
     Verdict,
-    gateway_rejection_status,
 )
 from tallystick.services.iso.status.claims import Standing
 from tallystick.services.iso.status.comparison import (
+    NEITHER_PAID,
+    RESOLVED_AS_UNPAID,
+    REUSED_TRANSACTION_ID,
     Evidence,
     Match,
     Rival,
@@ -37,13 +44,9 @@ ORIGINAL_LOST: Final = Verdict(
     None,
     "Do not pay again: this TxId was used without a UETR. Resend that message.",
     is_waiting=True,
+    is_unverifiable=True,
 )
 _AWAITS_HOLDER: Final = Verdict(PENDING, None, "An earlier message with this UETR is still open.")
-_NEITHER_PAID: Final = gateway_rejection_status(
-    "NARR",
-    "Two different messages had this payment's id, and neither was paid. The id cannot be used "
-    "again.",
-)
 
 
 class Signature(Enum):
@@ -102,6 +105,11 @@ class Facts:
         """Whether a transaction has its id, and no claim names another message."""
         return isinstance(self.evidence.lookup, MarkerUse | PaymentUse) and self.is_free_of_claims
 
+    @property
+    def has_own_outcome(self) -> bool:
+        """Whether its status is not that of another message, so that screening may withhold it."""
+        return self.is_on_ledger or self.evidence.is_resolved_as_paid is False
+
 
 @dataclass(frozen=True, slots=True)
 class Answer:
@@ -133,9 +141,30 @@ Step: TypeAlias = Answer | Refuse | Action
 
 def decide_next_step(facts: Facts) -> Step:
     """Return the next step for a payment message."""
+    step = _decide_with_id(facts) if facts.holder is Holder.SELF else _decide_without_id(facts)
+    is_resolved = facts.evidence.is_resolved_as_paid is not None
+    if is_resolved and isinstance(step, Answer) and step.verdict.is_unverifiable:
+        return _decide_without_claim(facts.evidence)
+    return step
+
+
+def find_later_attempt(id_: bytes, message: Message, missed_date: date | None) -> bytes | None:
+    """Return the next attempt's id if attempt `id_` has missed a date before the message's own."""
+    is_later = missed_date is not None and value_date(message) > missed_date
+    return next_attempt_id(id_) if is_later and get_uetr(message) else None
+
+
+def _decide_without_claim(evidence: Evidence) -> Step:
+    """End a resolved message for which a claim is lost. A resolution never leads to a payment."""
+    is_paid = evidence.is_resolved_as_paid
+    if isinstance(evidence.lookup, Unused):
+        return Refuse(REUSED_TRANSACTION_ID if is_paid else RESOLVED_AS_UNPAID)
+    verdict = compare_message(evidence).verdict
+    return Answer(REUSED_TRANSACTION_ID if is_paid and verdict.status == REJECTED else verdict)
+
+
+def _decide_with_id(facts: Facts) -> Step:
     evidence = facts.evidence
-    if facts.holder is not Holder.SELF:
-        return _decide_without_id(facts)
     if facts.signature is Signature.OUTDATED and isinstance(evidence.lookup, Unused):
         return Action.SIGN_AGAIN
     if facts.signature is not Signature.NONE and isinstance(evidence.lookup, Unused | Unknown):
@@ -160,7 +189,7 @@ def _decide_new_payment(evidence: Evidence, obstacle: Verdict | PeerConflict | N
     if isinstance(obstacle, Verdict):
         return Refuse(obstacle) if obstacle.is_final else Answer(obstacle)
     if not obstacle.may_be_paid:  # the marker stops both messages, so AM05 would point to nothing
-        return Refuse(_NEITHER_PAID)
+        return Refuse(NEITHER_PAID)
     duplicate = compare_message(replace(evidence, rival=Rival.PAYEE_BANK)).verdict
     return Refuse(replace(duplicate, text=obstacle.text))
 
@@ -173,7 +202,8 @@ def _choose_copy_status(facts: Facts, original: Evidence) -> Verdict:
     )
     if not is_unpaid and (own.match is Match.SAME or other.match is not Match.SAME):
         return own.verdict
-    if facts.standing is Standing.POSSIBLE_COPY and other.match is not Match.DIFFERENT:
+    is_open = other.match is not Match.DIFFERENT and original.is_resolved_as_paid is None
+    if facts.standing is Standing.POSSIBLE_COPY and is_open:
         return ORIGINAL_LOST
     return other.verdict
 
@@ -202,4 +232,4 @@ def _decide_without_id(facts: Facts) -> Step:
     if isinstance(facts.standing, Verdict):
         return Answer(facts.standing)
     # If the message owns its TxId, the holder was no copy of a payment with another id.
-    return Refuse(_NEITHER_PAID if facts.standing is Standing.OWNER else comparison.verdict)
+    return Refuse(NEITHER_PAID if facts.standing is Standing.OWNER else comparison.verdict)

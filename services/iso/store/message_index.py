@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 import structlog
-from sqlalchemy import ColumnElement, Connection, Table, bindparam, select, true, update
+from sqlalchemy import Column, ColumnElement, Connection, Table, bindparam, select, true, update
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.entry_details import extract_details
@@ -51,7 +51,7 @@ class MessageIndexer:
     async def index_missing(self) -> None:
         """Index every message that has no tokens. Each batch is committed separately."""
         for table in _TABLES:
-            is_unindexed = table.c.transaction_token.is_(None)
+            is_unindexed = table.c.transaction_token.is_(None) | table.c.message_token.is_(None)
             while await self.database.read(_has_rows, table, is_unindexed):
                 await self.database.write(_index_batch, self.vault, table, is_unindexed)
 
@@ -90,7 +90,7 @@ def find_payments_with_uetr(
     payments = [message for message in messages if lacks_uetr(message)]
     if not payments:
         return {}
-    if not is_index_complete(connection, table):
+    if not is_index_complete(connection, table.c.transaction_token):
         return None
     texts = {extract_details(payment).ids.transaction or "" for payment in payments}
     tokens = [token for text in texts for token in compute_text_tokens(vault, text)]
@@ -105,9 +105,9 @@ def find_payments_with_uetr(
     }
 
 
-def is_index_complete(connection: Connection, table: Table) -> bool:
-    """Return whether every message of a table has its search tokens."""
-    return not _has_rows(connection, table, table.c.transaction_token.is_(None))
+def is_index_complete(connection: Connection, column: Column[bytes]) -> bool:
+    """Return whether every message has the search token in this column."""
+    return not _has_rows(connection, column.table, column.is_(None))
 
 
 def _has_rows(connection: Connection, table: Table, condition: ColumnElement[bool]) -> bool:

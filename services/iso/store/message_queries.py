@@ -6,8 +6,12 @@ from typing import Any, Final
 
 from sqlalchemy import Select, bindparam, exists, or_, select
 
-from tallystick.services.database.tables.gateway import GATEWAY, IS_URGENT, MESSAGES
-from tallystick.services.iso.messages.status_requests import STATUS_REQUEST
+from tallystick.services.database.tables.gateway import (
+    GATEWAY,
+    IS_STATUS_REQUEST,
+    IS_URGENT,
+    MESSAGES,
+)
 
 
 class Traffic(Flag):
@@ -20,8 +24,8 @@ class Traffic(Flag):
 
 
 ROW_COLUMNS: Final = [
-    MESSAGES.c[name]
-    for name in ("number", "key", "name", "state", "people", "sealed", "signed", "came_ms", "file")
+    *MESSAGES.c["number", "key", "name", "state", "people", "sealed", "signed", "came_ms"],
+    *MESSAGES.c["file", "is_resolved_as_paid"],
 ]
 HAS_NUMBER: Final = MESSAGES.c.number.in_(bindparam("numbers", expanding=True))
 _IS_DUE: Final = MESSAGES.c.due_ms <= bindparam("due_ms")
@@ -31,11 +35,10 @@ _OLDEST: Final = (
     .order_by(MESSAGES.c.due_ms, MESSAGES.c.number)
     .limit(bindparam("count"))
 )
-_IS_STATUS_REQUEST: Final = MESSAGES.c.name.startswith(STATUS_REQUEST)
 _TRAFFIC_CONDITIONS: Final = {
     Traffic.URGENT: IS_URGENT,
-    Traffic.STATUS_REQUESTS: _IS_STATUS_REQUEST,
-    Traffic.ORDINARY: ~IS_URGENT & ~_IS_STATUS_REQUEST,
+    Traffic.STATUS_REQUESTS: IS_STATUS_REQUEST,
+    Traffic.ORDINARY: ~IS_URGENT & ~IS_STATUS_REQUEST,
 }
 
 

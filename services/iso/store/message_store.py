@@ -88,6 +88,7 @@ class MessageRow:
     signed: bytes | None
     came_ms: int
     file: int = 0
+    is_resolved_as_paid: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -513,7 +514,7 @@ def _complete_locked(connection: Connection, numbers: Iterable[int]) -> None:
 
 def _to_message_row(row: Sequence[Any]) -> MessageRow:
     row_number, key, name, state, *rest = row
-    return MessageRow(build_number(row_number, file=rest[-1]), key, name, State(state), *rest)
+    return MessageRow(build_number(row_number, file=rest[-2]), key, name, State(state), *rest)
 
 
 def _to_response_row(answer: Answer) -> dict[str, object]:

@@ -17,7 +17,7 @@ _NOT_PROVIDED: Final = "NOTPROVIDED"
 """What ISO 20022 prescribes as the end-to-end id of a payment that has none."""
 
 
-NO_TOKENS: Final = SearchTokens(b"", b"", b"")
+NO_TOKENS: Final = SearchTokens(b"", b"", b"", b"", b"")
 
 
 def compute_search_tokens(vault: Vault, message: Message | None) -> SearchTokens:
@@ -25,7 +25,13 @@ def compute_search_tokens(vault: Vault, message: Message | None) -> SearchTokens
     if message is None or not is_payment_message(message):
         return NO_TOKENS
     details = extract_details(message)
-    texts = end_to_end_id(details), remittance_reference(details), details.ids.transaction
+    texts = (
+        end_to_end_id(details),
+        remittance_reference(details),
+        details.ids.transaction,
+        details.ids.instruction,
+        details.message_id,
+    )
     return SearchTokens(*(compute_text_tokens(vault, text)[0] if text else b"" for text in texts))
 
 

@@ -114,9 +114,10 @@ def test_gateway_works_on_shard_restored_from_full_backup(
             hub = LocalGateway(LocalNetwork(network.folder), bank, passes=False)
             await asyncio.to_thread(hub.create_config)
             async with run_gateway(hub.folder) as gateway:
-                return await gateway.answers(*map(build_message, uetrs))
+                statuses = await gateway.answers(*map(build_message, uetrs))
+                return statuses + await gateway.resolve(uetrs[0], is_paid=True)
 
-        assert asyncio.run(send_through_gateway("bank-a")) == ["ACSC", "ACSC"]
+        assert asyncio.run(send_through_gateway("bank-a")) == ["ACSC", "PDNG", "ACSC"]
         assert asyncio.run(fetch_payee_balance(network)) == 2_00
         with network.blocking_wallet("bank-a") as payer:
             payer.balance(confirmed=True)  # makes `history` wait for the latest block

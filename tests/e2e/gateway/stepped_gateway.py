@@ -15,6 +15,7 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.messages import read
 from tallystick.network.iso20022.values import StatusReport
 from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.services.iso.commands import open_gateway_admin
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.instance import RunningGateway
 from tallystick.services.iso.interbank.envelope import MessageAcknowledgement
@@ -43,6 +44,7 @@ class GatewayDriver:
 
     def __init__(self, gateway: RunningGateway, folder: Path) -> None:
         self.gateway, self.out_folder = gateway, folder / "messages" / "out"
+        self.config = folder / "iso.toml"
         self.database = gateway.worker._parts.database
 
     async def take(self, *texts: str) -> None:
@@ -63,6 +65,12 @@ class GatewayDriver:
             file.unlink()
         codes = r"<(?:TxSts|Conf|Rsn><Cd|Rsn><Prtry)>(\w+)<"
         return sorted(" ".join(re.findall(codes, response)) for response in self.responses)
+
+    async def resolve(self, uetr: str, is_paid: bool) -> list[str]:
+        """Resolve a message as an operator, and return the statuses that follow."""
+        async with open_gateway_admin(load_config(self.config)) as admin:
+            await admin.resolve_message(uetr, is_paid)
+        return await self.process_messages()
 
     async def answers(self, *texts: str) -> list[str]:
         await self.take(*texts)
@@ -87,7 +95,7 @@ async def fetch_payee_balance(net: RunningNetwork) -> int:
 
 
 async def pay_directly(net: RunningNetwork, uetr: str, to: str = "bank-b") -> None:
-    """Make the payment directly, as a gateway process would have done before its store was lost."""
+    """Make the payment directly, so that nothing shows for which message it was made."""
     async with net.wallet("bank-a") as bank:
         assert await bank.pay(
             net.account(to), "1.00", "EUR", id=derive_payment_id("pacs.008", uetr)

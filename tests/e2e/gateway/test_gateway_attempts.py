@@ -9,17 +9,19 @@ from unittest.mock import Mock
 import aiohttp
 import pytest
 
-from localnet.waiting import TIMEOUT_S
+from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.messages import read
 from tallystick.network.iso20022.status_writer import parse_status
 from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX, derive_payment_id
 from tallystick.services.iso.messages.message_ids import derive_message_key
+from tallystick.services.iso.payment.books_progress import wait_for_ledger_height
 from tallystick.services.iso.payment.payment_lookup import find_outcome_for_used_id
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.payment.transaction_claims import TransactionClaims
 from tallystick.services.iso.reports.message_source import GatewayMessages
+from tallystick.services.iso.status.comparison import REUSED_UETR
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.message_index import MessageIndexer
 from tallystick.services.iso.store.store_ownership import owner
@@ -268,18 +270,40 @@ async def test_second_return_is_never_paid_and_explains_how_to_send_the_rest(
 ):
     paid_id, books = derive_payment_id(CUSTOMER, uetr), net.folder / "books" / "books.toml"
     async with net.wallet("bank-b") as payer:
-        assert await payer.pay(net.account("bank-a"), "3.00", "EUR", id=paid_id)
+        payment = await payer.pay(net.account("bank-a"), "3.00", "EUR", id=paid_id)
     before, first = await fetch_payee_balance(net), payment_on(uetr, 0, RETURN)
     async with run_gateway(new_gateway_dir(), books=books) as hub:
         assert await hub.answers(first) == ["ACSC"]
         for amount in "2.00", "3.00":  # the second after the loss of the first return's message
             statuses = await hub.answers(first.replace(">1.00<", f">{amount}<"))
             assert "RJCT AM05" in statuses
-            assert "pacs.009" in hub.responses[0]
+            assert "Wallet.refund" in hub.responses[0]
             await hub.database.write(
                 message_store.delete_messages, [derive_payment_id(RETURN, uetr)]
             )
     assert await fetch_payee_balance(net) == before + 1_00
+    async with net.wallet("bank-a") as bank:
+        with pytest.raises(RefundTooLarge):
+            await bank.refund(payment, "2.01")
+        assert (await bank.refund(payment)).amount_minor == 2_00
+
+
+async def test_recorded_am05_is_corrected_only_if_no_account_has_paid(net, new_gateway_dir):
+    unpaid, paid = uetrs = str(uuid.uuid4()), str(uuid.uuid4())
+    account = await asyncio.to_thread(net.open_account, "bank-a", net.signer("bank-a"), 3)
+    await asyncio.to_thread(net.fund, account, "1.00", "EUR")
+    async with (
+        run_gateway(new_gateway_dir(), books=net.folder / "books" / "books.toml") as hub,
+        net.wallet("bank-a", account, net.signer("bank-a")) as former,
+    ):
+        inquiries = hub.gateway.worker._parts.inquiries
+        ids = [derive_payment_id(CUSTOMER, uetr) for uetr in uetrs]
+        assert await former.pay(net.account("bank-a"), "1.00", "EUR", id=ids[1])
+        await inquiries.ledger.refusals.record(dict.fromkeys(ids, REUSED_UETR), former.now_ms())
+        await wait_until_async(lambda: wait_for_ledger_height(inquiries.reporter.books, former))
+        assert await hub.answers(*(payment_on(uetr, 0) for uetr in uetrs)) == ["RJCT AM05"] * 2
+        assert b">NARR<" in await inquiries.build_status_report(unpaid, None)
+        assert b">AM05<" in await inquiries.build_status_report(paid, None)
 
 
 async def test_status_request_finds_a_payment_by_each_id_and_never_for_a_recall(

@@ -421,7 +421,8 @@ async def test_resent_payment_counts_towards_its_customers_limit_again(net, gate
     file = gateway_dir / "iso.toml"
     file.write_text(f'customer_limit = [{{asset = "EUR", per_day = "1.50"}}]\n{file.read_text()}')
     async with run_gateway(gateway_dir) as hub:
-        assert await hub.answers(build_message(uetr)) == ["ACSC"]
+        assert await hub.answers(build_message(uetr)) == ["PDNG"]
+        assert await hub.resolve(uetr, is_paid=True) == ["ACSC"]
         assert await hub.answers(build_message(str(uuid.uuid4()))) == ["RJCT AM14"]
 
 
@@ -490,7 +491,8 @@ async def test_listed_former_accounts_decide_statuses(net, shop_credentials, gat
         assert await hub.answers(build_message(recalled)) == ["PDNG"]
     file.write_text(f'former_accounts = ["{account.hex()}"]\n{file.read_text()}')
     async with run_gateway(gateway_dir) as hub:
-        assert await hub.answers(build_message(uetr)) == ["ACSC"]
+        assert await hub.answers(build_message(uetr)) == ["PDNG"]
+        assert await hub.resolve(uetr, is_paid=True) == ["ACSC"]
         assert await hub.answers(build_message(recalled)) == [f"RJCT {RECALLED.reason}"]
     assert await fetch_payee_balance(net) == balance
     file.write_text(file.read_text().replace(f'["{account.hex()}"]', "[]"))

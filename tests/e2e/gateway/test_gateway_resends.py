@@ -1,22 +1,28 @@
 """After a restore, only the message that was paid gets ACSC."""
 
 import asyncio
+import json
 import re
 import uuid
 from contextlib import asynccontextmanager
 from unittest.mock import AsyncMock
 
 import pytest
+from typer.testing import CliRunner
 
+from tallystick.__main__ import app
 from tallystick.services.iso.delivery import handovers
 from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.payment_signer import PaymentSigner, SigningTerms
+from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.status.lookups import Unavailable, get_note
+from tallystick.services.iso.store.message_store import read_backlog
+from tallystick.services.iso.store.unproven_messages import BACKLOG_MS_MAX
 from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.client import Wallet
 from tests.e2e.gateway.gateway_pair import payer, serve_payer
-from tests.e2e.gateway.stepped_gateway import build_message
+from tests.e2e.gateway.stepped_gateway import build_message, execute_sql
 
 __all__ = ["payer"]
 
@@ -45,6 +51,10 @@ def build_messages() -> tuple[str, str, str]:
     paid = build_message(uetr := str(uuid.uuid4()))
     other = paid.replace("Boulangerie", "Boucherie").replace("M-1", "M-9")
     return paid, other, build_message(uetr, "pacs.028.001.03")
+
+
+def find_uetr(text: str) -> str:
+    return re.search("<UETR>(.*)</UETR>", text)[1]
 
 
 async def test_marker_identifies_the_message_of_a_transfer(restore):
@@ -209,4 +219,37 @@ async def test_fingerprint_under_a_dropped_secret_proves_no_message(restore, mon
         assert await hub.answers(paid) == ["ACSC"]
     async with restore(hand_over=False) as hub:
         monkeypatch.setattr(Vault, "search_tokens", rotate_fingerprints)
-        assert await hub.answers(other) + await hub.answers(request) == ["PDNG", "ACSC"]
+        assert await hub.answers(other) + await hub.answers(request) == ["PDNG", "PDNG"]
+        assert await hub.resolve(find_uetr(other), is_paid=False) == ["RJCT AM05"]
+        assert await hub.answers(request.replace("M-1", "M-2")) == ["ACSC"]
+
+
+async def test_unproven_messages_leave_the_backlog_until_an_operator_resolves_them(
+    restore, monkeypatch
+):
+    async def run_resolve(*arguments):
+        command = ["iso", "resolve", *arguments, "--json", "--config", str(hub.config)]
+        return await asyncio.to_thread(CliRunner().invoke, app, command)
+
+    paid, other, request = build_messages()
+    uetr = find_uetr(paid)
+    monkeypatch.setattr(PaymentSubmitter, "_sign_fingerprints", AsyncMock(return_value=[]))
+    async with restore(hand_over=False) as hub:
+        assert await hub.answers(paid) == ["ACSC"]
+        assert (await run_resolve(uetr, "--not-paid")).exit_code
+    async with restore(hand_over=False) as hub:
+        assert await hub.answers(other, paid, request) == ["PDNG"] * 3
+        assert (await hub.database.read(read_backlog))[0] == 2
+        statement = f"UPDATE iso_messages SET unproven_ms = unproven_ms - {BACKLOG_MS_MAX}"
+        execute_sql(hub.config.parent, statement)
+        assert await hub.process_messages() == []
+        assert await hub.database.read(read_backlog) == (0, None)
+        messages = json.loads((await run_resolve()).stdout)["messages"]
+        assert [message["message_id"] for message in messages] == ["M-9", "M-1"]
+        assert "--number" in (await run_resolve(uetr, "--paid")).output
+        assert not (
+            await run_resolve(uetr, "--paid", f"--number={messages[1]['number']}")
+        ).exit_code
+        assert "already resolved" in (await run_resolve(uetr, "--paid")).output
+        assert await hub.process_messages() + await hub.process_messages() == ["ACSC", "RJCT AM05"]
+        assert all(("M-9" in text) == ("AM05" in text) for text in hub.responses)

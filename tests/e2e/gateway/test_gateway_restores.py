@@ -26,7 +26,7 @@ from tallystick.network.proofs.id_statements import IdUse
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.iso.inquiries import responder
-from tallystick.services.iso.messages.message_ids import derive_legacy_key
+from tallystick.services.iso.messages.message_ids import derive_legacy_key, derive_message_key
 from tallystick.services.iso.messages.payment_status import (
     PENDING,
     Verdict,
@@ -214,6 +214,7 @@ async def collect_statuses(hub: GatewayDriver, uetr: str) -> set[str]:
 async def test_stored_status_is_repeated_only_if_the_ledger_confirms_it(
     net, gateway_dir, stored, is_foreign, is_paid, status, recall
 ):
+    other_dir = shutil.copytree(gateway_dir, gateway_dir.with_name("other"))
     uetr = str(uuid.uuid4())
     async with run_gateway(gateway_dir) as hub:
         result = await hub.gateway.inbox._intake.ingest_request(build_message(uetr).encode())
@@ -223,7 +224,8 @@ async def test_stored_status_is_repeated_only_if_the_ledger_confirms_it(
         await hub.gateway.worker._parts.answers.send_final_statuses([(row, message, stored)])
         await hub.process_messages()
     if is_paid:
-        await pay_directly(net, uetr)
+        async with run_gateway(other_dir) as hub:
+            assert await hub.answers(build_message(uetr)) == ["ACSC"]
     async with run_gateway(gateway_dir) as hub:
         assert await collect_statuses(hub, uetr) == {status}
         used = await hub.gateway.worker._parts.inquiries.ledger.before.look_up([row.key])
@@ -268,6 +270,7 @@ async def test_id_that_only_the_validators_remember_is_not_paid_again(gateway_di
             *(build_message(uetr, name) for name in (STATUS_REQUEST, RECALL)),
         )
         assert await hub.answers(*messages) == ["PDCR", "PDNG", "PDNG"]
+        assert "ACSC" in await hub.resolve(uetr, is_paid=True)
 
 
 async def test_recall_of_a_payment_in_a_gap_stays_pending(net, gateway_dir, monkeypatch):
@@ -359,7 +362,9 @@ async def test_order_paid_under_legacy_id_is_not_paid_again(net, gateway_dir):
             amount = bank.terms.text(order.content.batches[0].orders[0].amount.minor, "EUR")
             assert await bank.pay(net.account("bank-b"), amount, "EUR", id=derive_legacy_key(order))
         balance = await fetch_payee_balance(net)
-        assert await hub.answers(file) == ["ACSC"] * 2
+        assert await hub.answers(file) == ["PDNG"] * 2
+        for order in orders:
+            assert await hub.resolve(derive_message_key(order).hex(), is_paid=True) == ["ACSC"]
         assert await fetch_payee_balance(net) == balance
 
 

@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 
 from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork, tallystick_command
-from localnet.waiting import wait_until, wait_until_async
+from localnet.waiting import wait_until
 from tallystick.__main__ import app
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
@@ -111,7 +111,8 @@ async def test_paid_payment_is_not_rejected_after_store_loss(net, gateway_dir):
     async with run_gateway(gateway_dir) as gateway:
         assert await gateway.answers(build_message(other, amount="2.00")) == ["RJCT AM05"]
         recall = build_message(recalled, "camt.056.001.08")
-        assert await gateway.answers(build_message(recalled), recall) == ["ACSC", "RJCR NARR"]
+        assert await gateway.answers(build_message(recalled), recall) == ["PDNG", "RJCR NARR"]
+        assert await gateway.resolve(recalled, is_paid=True) == ["ACSC"]
         unknown_bank = build_message(lost).replace("BANKFRPP", "NEWBFRPP")
         assert "RJCT" not in str(await gateway.answers(unknown_bank, build_message(elsewhere)))
         assert sum("PDNG" in response for response in gateway.responses) == 2
@@ -132,12 +133,8 @@ async def test_expired_signed_payment_reports_later_settlement(net, gateway_dir,
     execute_sql(gateway_dir, "UPDATE iso_messages SET came_ms = came_ms - 86400000")
     await pay_directly(net, uetr)
     async with run_gateway(gateway_dir) as gateway:
-
-        async def find_final_statuses():
-            statuses = await gateway.process_messages()
-            return None if statuses == ["PDNG"] else statuses
-
-        assert await wait_until_async(find_final_statuses) == ["ACSC"]
+        assert await gateway.process_messages() == ["PDNG"]
+        assert await gateway.resolve(uetr, is_paid=True) == ["ACSC"]
 
 
 async def test_gateway_waits_while_payment_history_is_unavailable(gateway_dir, monkeypatch):

@@ -38,8 +38,12 @@ async def test_received_payment_is_found_by_each_id_unless_it_is_withheld(banks,
     birch, payment = banks[1], await receive_payment(banks, "T-1")
     by_transaction_id = to_sepa(OWN_REQUEST, "T-1")
     by_end_to_end_id = REQUEST.replace(UETR_ELEMENT, "").replace("M-0", "M-1")
+    by_message_id = re.sub("<Orgnl(InstrId|EndToEndId)>.*?</Orgnl\\1>", "", by_end_to_end_id)
+    instruction_id = "<OrgnlInstrId>I-1</OrgnlInstrId>"
+    by_instruction_id = re.sub("<OrgnlGrpInf>.*</OrgnlGrpInf>", instruction_id, by_message_id)
+    searches = by_transaction_id, by_end_to_end_id, by_message_id, by_instruction_id
     monkeypatch.setattr(payment_search, "MATCHES_MAX", 1)
-    for text in REQUEST, OWN_REQUEST, by_transaction_id, by_end_to_end_id:
+    for text in REQUEST, OWN_REQUEST, *searches:
         verdict = await request_status(birch, text.replace(UETR, payment.uetr))
         assert (verdict.status, verdict.entry) == ("ACSC", f"{len(payment.ledger.blocks)}-0")
     assert await request_status(birch, by_transaction_id.replace("E-1", "E-2")) == UNKNOWN

@@ -6,6 +6,7 @@ import pytest
 from sqlalchemy import text as sql
 
 from tallystick.network.iso20022.messages import iter_messages
+from tallystick.services.database.tables.gateway import SearchTokens
 from tallystick.services.iso.intake import file_intake, legacy_orders
 from tallystick.services.iso.messages.message_ids import derive_legacy_key, derive_message_key
 from tallystick.services.iso.store import message_store
@@ -43,14 +44,16 @@ def remove_index(connection) -> None:
     for table in ("iso_legacy_orders", "iso_outbox", "iso_notified", "iso_former_accounts"):
         connection.execute(sql(f"DROP TABLE {table}"))
     for table in ("iso_messages", "passed_messages"):
-        for column in ("end_to_end_token", "reference_token", "transaction_token"):
+        for column in SearchTokens._fields:
             connection.execute(sql(f"DROP INDEX {table}_{column}"))
             connection.execute(sql(f"ALTER TABLE {table} DROP COLUMN {column}"))
     for column in ("screened_ms", "delivered_ms"):
         connection.execute(sql(f"ALTER TABLE passed_messages DROP COLUMN {column}"))
-    connection.execute(sql("DROP INDEX iso_messages_urgent"))
-    connection.execute(sql("ALTER TABLE iso_messages DROP COLUMN is_urgent"))
-    connection.execute(sql("DELETE FROM kept_version WHERE version_num = 'urgent_messages'"))
+    for index in ("urgent", "requests", "unproven"):
+        connection.execute(sql(f"DROP INDEX iso_messages_{index}"))
+    for column in ("is_urgent", "unproven_id", "unproven_ms", "is_resolved_as_paid"):
+        connection.execute(sql(f"ALTER TABLE iso_messages DROP COLUMN {column}"))
+    connection.execute(sql("DELETE FROM kept_version WHERE version_num = 'message_inquiries'"))
     connection.execute(sql("INSERT INTO kept_version VALUES ('iso_gateway'), ('passed1')"))
 
 
