@@ -284,7 +284,7 @@ def resolve_message(
     final status. A resolution cannot be changed, moves no money and never overrides other evidence.
     """
     if is_paid is None:
-        messages = _run_with_gateway(config, lambda admin: admin.list_unresolved(uetr))
+        messages = _run_with_gateway(config, lambda admin: admin.list_unresolved_messages(uetr))
         lines = [
             escape_controls(
                 f"{message.number}: {message.type} {message.uetr}, MsgId {message.message_id}, "

@@ -45,7 +45,10 @@ from tallystick.services.iso.reports.payment_trace import PaymentTrace, load_tra
 from tallystick.services.iso.store.message_numbers import get_row_number
 from tallystick.services.iso.store.message_store import MessageRow, decrypt_intact_rows
 from tallystick.services.iso.store.store_setup import prepare_store
-from tallystick.services.iso.store.unproven_messages import list_unresolved, record_resolution
+from tallystick.services.iso.store.unproven_messages import (
+    list_unresolved_messages,
+    record_resolution,
+)
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.services.runtime.books_config import BooksConfig
 from tallystick.services.runtime.books_config import load_config as load_books
@@ -173,14 +176,14 @@ class GatewayAdmin:
         with closing(open_vault(self.config, self.settings.books)) as vault:
             return await self.books.run_query(load_traces, vault, text, unix_ms())
 
-    async def list_unresolved(self, payment: str = "") -> list[UnresolvedMessage]:
+    async def list_unresolved_messages(self, payment: str = "") -> list[UnresolvedMessage]:
         """Return the messages that await a resolution, optionally only those of one payment."""
         await self._prepare_store()
         ids = _parse_payment_ids(payment) if payment else []
-        rows = await self.books.database.read(list_unresolved, ids)
+        rows = await self.books.database.read(list_unresolved_messages, ids)
         with closing(open_vault(self.config, self.settings.books)) as vault:
             pairs = decrypt_intact_rows(vault, rows)
-        return [_describe_unresolved(row, message) for row, message in pairs if message]
+        return [_describe_message(row, message) for row, message in pairs if message]
 
     async def resolve_message(self, payment: str, is_paid: bool, number: int | None = None) -> None:
         """Record whether a payment's message was paid. `number` selects one of several.
@@ -189,7 +192,7 @@ class GatewayAdmin:
             Refused: There is not exactly one such message, or another one is resolved as paid.
         """
         await self._prepare_store()
-        rows = await self.books.database.read(list_unresolved, _parse_payment_ids(payment))
+        rows = await self.books.database.read(list_unresolved_messages, _parse_payment_ids(payment))
         rows = [row for row in rows if number in (None, get_row_number(row.number))]
         if not rows:
             raise bad_field_error("no such message awaits a resolution; run `tallystick iso trace`")
@@ -268,7 +271,7 @@ async def open_gateway_admin(settings: Settings) -> AsyncIterator[GatewayAdmin]:
         await database.close()
 
 
-def _describe_unresolved(row: MessageRow, message: Message) -> UnresolvedMessage:
+def _describe_message(row: MessageRow, message: Message) -> UnresolvedMessage:
     details = extract_details(message)
     id_ = require_present(parse_uetr_id(derive_message_key(message)), "a payment has no ledger id")
     return UnresolvedMessage(

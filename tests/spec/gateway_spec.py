@@ -4,7 +4,7 @@ A hub sends two real messages to two instances that share a store. An instance r
 one moment, and carries out the step at any later one, even after a restore. The ledger and the
 payee's bank are never restored. Any lookup may fail, and any new payment may meet an obstacle.
 
-An operator resolves, truthfully, any message whose evidence is lost.
+An operator resolves, truthfully, any message whose evidence is lost, once nothing is in flight.
 """
 
 from collections import defaultdict
@@ -149,7 +149,8 @@ class Row(NamedTuple):
     signed: Transaction | None = None
     answer: Verdict | None = None
     is_resolved_as_paid: bool | None = None
-    requires_uetr: bool = False
+    form: str = "any"
+    """The value of `payment_id` when it was stored."""
 
 
 class Task(NamedTuple):
@@ -271,11 +272,18 @@ class Observer:
         if self.world.forms != ("any",):
             lookups = marker, self.look_up(row.id), self.look_up(ids.derived)
             declared = DeclaredFacts(
-                form, *lookups, bool(rivals), self.world.is_changing, row.requires_uetr
+                form,
+                *lookups,
+                bool(rivals),
+                self.world.is_changing,
+                row.form == "uetr",
+                row.form == form,
             )
         elif row.order.has_uetr:
             rivals = []
         claim = claims.find_claim(build_message(row.order), declared, is_store_indexed=True)
+        if declared and isinstance(claim, Claim):
+            return claims.verify_claim(claim, build_message(row.order), declared)
         if not isinstance(claim, MustClaim):
             return claim
         claimants = [
@@ -424,9 +432,11 @@ class GatewayModel:
             if self._accepts(world, order):
                 id_ = derive_ids(order).own
                 key = None if world.find_holder(id_) else id_
-                row = Row(order, key, requires_uetr="uetr" in world.forms)
+                row = Row(order, key, form=world.forms[-1])
                 yield ("send", order), state._replace(world=world._replace(rows=(*world.rows, row)))
-        for row in self._list_unproven(world):
+        signed_ids = (row.id for row in world.rows if row.signed)
+        is_quiet = not state.tasks and all(map(world.find_transaction, signed_ids))
+        for row in self._list_unproven(world) if is_quiet else ():
             is_paid = any(order.payment == row.order.payment for order in state.paid)
             resolved = world.update_row(row, is_resolved_as_paid=is_paid)
             yield ("resolve", row.order), state._replace(world=resolved)

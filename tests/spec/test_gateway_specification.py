@@ -117,7 +117,7 @@ def distort_evidence(patch, condition, **changes):
     patch.setattr(next_step, "compare_message", compare)
 
 
-def read_as_unused(patch, kind):
+def ignore_lookup(patch, kind):
     def decide(facts):
         if isinstance(facts.evidence.lookup, kind):
             facts = replace(facts, evidence=replace(facts.evidence, lookup=Unused()))
@@ -158,6 +158,10 @@ def ignore_resolution(patch):
     distort_evidence(patch, lambda _: True, is_resolved_as_paid=None)
 
 
+def trust_claim_after_change(patch):
+    patch.setattr(claims, "verify_claim", lambda claim, *_: claim)
+
+
 def take_holder_for_paid(patch):
     distort_evidence(patch, lambda evidence: evidence.rival is Rival.STORED, rival=Rival.PAID)
 
@@ -179,11 +183,11 @@ def skip_claim(patch):
 
 
 def pay_after_failed_lookup(patch):
-    read_as_unused(patch, Unavailable)
+    ignore_lookup(patch, Unavailable)
 
 
 def pay_remembered_id(patch):
-    read_as_unused(patch, Remembered)
+    ignore_lookup(patch, Remembered)
 
 
 @pytest.mark.parametrize(
@@ -202,6 +206,7 @@ def pay_remembered_id(patch):
         (trust_late_claim, ("copy-of-unpaid", "txid", "marker", ""), ["false AM05"]),
         (repeat_am05_to_status_request, ("other-amount", "uetr", "marker", ""), ["no end"]),
         (trust_missing_fingerprint, ("copy-of-unpaid", "uetr", "none", ""), ["false ACSC"]),
+        (trust_claim_after_change, ("copy", "txid", "marker", "any"), ["paid twice"]),
         # Each of these removes a safeguard.
         (ignore_resolution, ("copy-of-unpaid", "uetr", "none", ""), ["no end"]),
         (reject_without_marker, ("totals", "uetr", "marker", ""), ["false RJCT"]),

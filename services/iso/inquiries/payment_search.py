@@ -69,12 +69,12 @@ def search_keys(
 
 
 def search_sent_payment(
-    connection: Connection, vault: Vault, asked: AskedPayment
+    connection: Connection, vault: Vault, request: AskedPayment
 ) -> UetrId | Verdict | None:
     """Return the one stored outgoing payment that fits a request without a UETR, None if none
     does, or else PDNG. The UETR that derives from the request is left to `PaymentFinder`.
     """
-    keys = search_keys(connection, vault, MESSAGES, asked.original)
+    keys = search_keys(connection, vault, MESSAGES, request.original)
     if isinstance(keys, Verdict):
         return keys
     rows = find_messages(connection, keys).values()
@@ -82,19 +82,21 @@ def search_sent_payment(
     matches: dict[str, UetrId] = {}
     for row, message in decrypt_intact_rows(vault, sorted(released, key=lambda row: row.key)):
         id_ = parse_uetr_id(row.key)
-        is_candidate = id_ and id_.message_type in list_requested_types(asked.original)
-        if id_ and is_candidate and message and matches_request(message, asked):
-            if _may_mean_other_debtor(message, asked):
+        is_candidate = id_ and id_.message_type in list_requested_types(request.original)
+        if id_ and is_candidate and message and matches_request(message, request):
+            if _may_mean_other_debtor(message, request):
                 return _OTHER_DEBTOR
             matches.setdefault(id_.uetr, id_)
-    matches.pop(get_ledger_uetr(asked.original), None)
+    matches.pop(get_ledger_uetr(request.original), None)
     return AMBIGUOUS if len(matches) > 1 else next(iter(matches.values()), None)
 
 
-def _may_mean_other_debtor(message: Message, asked: AskedPayment) -> bool:
+def _may_mean_other_debtor(message: Message, request: AskedPayment) -> bool:
     """Return whether only the `TxId` matches, which each debtor agent chooses independently."""
-    original, agent = asked.original, extract_details(message).debtor_agent
-    is_other_agent = asked.has_default_agent and is_same_bank(agent, original.debtor_agent) is False
+    original, agent = request.original, extract_details(message).debtor_agent
+    is_other_agent = (
+        request.has_default_agent and is_same_bank(agent, original.debtor_agent) is False
+    )
     has_transaction_id = original.ids.transaction not in NO_TRANSACTION_IDS
     return is_other_agent and has_transaction_id and original.ids.end_to_end in NO_TRANSACTION_IDS
 
@@ -105,9 +107,9 @@ def list_requested_types(original: Original) -> tuple[str, ...]:
     return (name,) if name in MESSAGE_TYPES else ("pacs.008", "pacs.009")
 
 
-def matches_request(message: Message, asked: AskedPayment) -> bool:
+def matches_request(message: Message, request: AskedPayment) -> bool:
     """Return whether nothing in a request contradicts a payment message."""
-    details, original = extract_details(message), asked.original
+    details, original = extract_details(message), request.original
     pairs = (
         (details.ids.uetr, original.ids.uetr),
         (details.ids.transaction, original.ids.transaction),
@@ -124,10 +126,10 @@ def matches_request(message: Message, asked: AskedPayment) -> bool:
     content, debtor_agent = message.content, details.debtor_agent
     if isinstance(content, Return):
         debtor_agent = content.original.debtor_agent
-    elif is_same_bank(details.creditor_agent, asked.creditor_agent) is False:
+    elif is_same_bank(details.creditor_agent, request.creditor_agent) is False:
         return False
     is_other_debtor = is_same_bank(debtor_agent, original.debtor_agent) is False
-    return asked.has_default_agent or not is_other_debtor
+    return request.has_default_agent or not is_other_debtor
 
 
 def _has_other_terms(message: Message, original: Original) -> bool:

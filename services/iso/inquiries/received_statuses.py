@@ -79,20 +79,22 @@ class ReceivedStatuses:
         return [
             keys
             if isinstance(keys, Verdict)
-            else self._choose_status(asked, {key: payments[key] for key in keys & payments.keys()})
-            for asked, keys in zip(requests, candidates, strict=True)
+            else self._choose_status(
+                request, {key: payments[key] for key in keys & payments.keys()}
+            )
+            for request, keys in zip(requests, candidates, strict=True)
         ]
 
-    def names_other_sender(self, asked: AskedPayment) -> bool:
+    def names_other_sender(self, request: AskedPayment) -> bool:
         """Return whether a request gives another bank as the payment's instructing agent."""
-        return is_same_bank(asked.instructing, self.agent) is False
+        return is_same_bank(request.instructing, self.agent) is False
 
     def _list_candidates(
         self, snapshot: ReadSnapshot, requests: Sequence[AskedPayment]
     ) -> list[set[Key] | Verdict]:
         """Return the keys that each request can mean, or why they cannot be listed."""
         connection = snapshot.connection
-        ids_by_request = [_list_ledger_ids(asked) for asked in requests]
+        ids_by_request = [_list_ledger_ids(request) for request in requests]
         all_ids = list(set[bytes]().union(*ids_by_request))
         has_uetr = snapshot.tables.payments.c.id_end.in_(set(id_suffixes(all_ids)))
         known = set(map(derive_received_key, read_credit_legs(snapshot, self.bank, has_uetr)))
@@ -101,12 +103,12 @@ class ReceivedStatuses:
                 offer_keys = (Key(Side.RECEIVED, bank.id, id_) for id_ in all_ids)
                 known.update(offer_store.fetch_offers(connection, offer_keys))
         candidates: list[set[Key] | Verdict] = []
-        for asked, ids in zip(requests, ids_by_request, strict=True):
+        for request, ids in zip(requests, ids_by_request, strict=True):
             keys = {key for key in known if key.id in ids}
-            if keys or asked.original.ids.uetr:
+            if keys or request.original.ids.uetr:
                 candidates.append(keys)
                 continue
-            result = search_keys(connection, self.vault, PASSED, asked.original)
+            result = search_keys(connection, self.vault, PASSED, request.original)
             if isinstance(result, Verdict):
                 candidates.append(result)
             else:
@@ -142,45 +144,45 @@ class ReceivedStatuses:
         return {key: _ReceivedPayment(verdicts[key], messages.get(key)) for key in verdicts}
 
     def _choose_status(
-        self, asked: AskedPayment, candidates: dict[Key, _ReceivedPayment]
+        self, request: AskedPayment, candidates: dict[Key, _ReceivedPayment]
     ) -> Verdict | None:
         matches, identities = [], set()
         for key, payment in sorted(candidates.items(), reverse=True):
             id_ = parse_uetr_id(key.id)
-            is_candidate = id_ and id_.message_type in list_requested_types(asked.original)
-            if id_ and is_candidate and self._fits_request(payment.message, asked):
+            is_candidate = id_ and id_.message_type in list_requested_types(request.original)
+            if id_ and is_candidate and self._fits_request(payment.message, request):
                 matches.append(payment)
                 identities.add((key.bank, id_.uetr))
         if len(identities) != 1:
             return AMBIGUOUS if identities else None
         verdict, message = min(matches, key=lambda payment: payment.verdict.status == REJECTED)
-        is_identified = any(uetr in list_uetrs(asked.original) for _, uetr in identities)
+        is_identified = any(uetr in list_uetrs(request.original) for _, uetr in identities)
         if verdict.status == REJECTED and not is_identified:  # another one may have settled
             return DIRECTION_NEEDED
-        return verdict if self._means_incoming(asked, message) else DIRECTION_NEEDED
+        return verdict if self._means_incoming(request, message) else DIRECTION_NEEDED
 
-    def _fits_request(self, message: Message | None, asked: AskedPayment) -> bool:
+    def _fits_request(self, message: Message | None, request: AskedPayment) -> bool:
         if message is None:
             return True
         content = message.content
         is_other_sender = (
             isinstance(content, CustomerTransfer | BankTransfer | Return)
-            and self.names_other_sender(asked)
-            and is_same_bank(content.instructing, asked.instructing) is False
+            and self.names_other_sender(request)
+            and is_same_bank(content.instructing, request.instructing) is False
         )
-        return not is_other_sender and matches_request(message, asked)
+        return not is_other_sender and matches_request(message, request)
 
-    def _means_incoming(self, asked: AskedPayment, message: Message | None) -> bool:
+    def _means_incoming(self, request: AskedPayment, message: Message | None) -> bool:
         """Return whether a request cannot mean an outgoing payment that the gateway lacks."""
-        if self.names_other_sender(asked):
+        if self.names_other_sender(request):
             return True
-        creditor_agent = asked.creditor_agent
+        creditor_agent = request.creditor_agent
         match message.content if message else None:
             case CustomerTransfer() as payment:
                 creditor_agent = payment.creditor_agent
             case BankTransfer() as transfer:
                 creditor_agent = transfer.creditor_agent or transfer.creditor
-        original = asked.original
+        original = request.original
         is_own_debtor = is_same_bank(original.debtor_agent, self.agent)
         is_foreign = bool(original.ids.uetr) if is_own_debtor is None else not is_own_debtor
         # This bank's return has the same ids and agents, so only the message name tells them apart.
@@ -188,10 +190,10 @@ class ReceivedStatuses:
         return is_foreign and is_transfer and bool(is_same_bank(creditor_agent, self.agent))
 
 
-def _list_ledger_ids(asked: AskedPayment) -> set[bytes]:
+def _list_ledger_ids(request: AskedPayment) -> set[bytes]:
     return {
         id_
-        for uetr in list_uetrs(asked.original)
-        for name in list_requested_types(asked.original)
+        for uetr in list_uetrs(request.original)
+        for name in list_requested_types(request.original)
         for id_ in list_attempt_ids(derive_payment_id(name, uetr))
     }

@@ -62,7 +62,7 @@ class RequestedStatuses:
     async def find(self, requests: Sequence[AskedPayment]) -> dict[AskedPayment, RequestedStatus]:
         """Return the answer for each of any number of payments."""
         statuses = dict.fromkeys(requests, RequestedStatus(_NOT_A_PAYMENT))
-        payments = [asked for asked in statuses if not asked.is_about_investigation]
+        payments = [request for request in statuses if not request.is_about_investigation]
         for start in range(0, len(payments), BATCH_MAX):
             statuses |= await self._find_batch(payments[start : start + BATCH_MAX])
         return statuses
@@ -72,72 +72,80 @@ class RequestedStatuses:
     ) -> dict[AskedPayment, RequestedStatus]:
         payments = await asyncio.gather(*map(self._find_sent, requests))
         sent = dict(zip(requests, payments, strict=True))
-        statuses = {asked: _to_status(asked, payment) for asked, payment in sent.items() if payment}
-        others = {asked: sent[asked] for asked in sent if self._may_be_received(asked, sent[asked])}
+        statuses = {
+            request: _to_status(request, payment) for request, payment in sent.items() if payment
+        }
+        others = {
+            request: sent[request]
+            for request in sent
+            if self._may_mean_incoming_payment(request, sent[request])
+        }
         if not others:
             return statuses
         try:
-            verdicts = await self.books.run_query(self._find_received, others)
+            verdicts = await self.books.run_query(self._find_incoming_statuses, others)
         except Refused as error:  # the books are not ready
             verdicts = dict.fromkeys(others, Verdict(PENDING, None, error.detail))
-        return statuses | {asked: RequestedStatus(verdict) for asked, verdict in verdicts.items()}
+        return statuses | {
+            request: RequestedStatus(verdict) for request, verdict in verdicts.items()
+        }
 
-    async def _find_sent(self, asked: AskedPayment) -> FoundPayment | None:
-        original = asked.original
+    async def _find_sent(self, request: AskedPayment) -> FoundPayment | None:
+        original = request.original
         try:
             payment = await self.finder.find(original) if get_ledger_uetr(original) else None
             is_identified = original.ids.uetr or (payment and payment.key)
-            if is_identified or self.received.names_other_sender(asked):
+            if is_identified or self.received.names_other_sender(request):
                 return payment
-            return await self._search_sent(asked) or payment
+            return await self._search_sent(request) or payment
         except Refused as error:  # the books are not ready
             return FoundPayment(b"", Verdict(PENDING, None, error.detail), None)
 
-    async def _search_sent(self, asked: AskedPayment) -> FoundPayment | None:
+    async def _search_sent(self, request: AskedPayment) -> FoundPayment | None:
         """Find an outgoing payment by an id that need not be unique.
 
         Its rejection is reported only for its UETR. The hub may have paid again with the same
         `TxId` and a new UETR, and a restore may have lost that message.
         """
-        id_ = await self.finder.reads.searches.get(asked)
+        id_ = await self.finder.reads.searches.get(request)
         if not isinstance(id_, UetrId):
             return FoundPayment(b"", id_, None) if id_ else None
         ids = PaymentIds(None, None, None, id_.uetr)
         payment = await self.finder.find(
-            replace(asked.original, ids=ids, message_name=id_.message_type)
+            replace(request.original, ids=ids, message_name=id_.message_type)
         )
         if payment and payment.row and payment.verdict.status != REJECTED:
             return payment
         text = f"This id was used with the UETR {id_.uetr}. Give the payment's UETR."
         return FoundPayment(b"", Verdict(PENDING, None, text), None)
 
-    def _may_be_received(self, asked: AskedPayment, sent: FoundPayment | None) -> bool:
+    def _may_mean_incoming_payment(self, request: AskedPayment, sent: FoundPayment | None) -> bool:
         """Return whether an incoming payment would take precedence over what has been sent."""
-        if sent is None or not sent.key or (asked.acceptance_time and is_return_id(sent.key)):
+        if sent is None or not sent.key or (request.acceptance_time and is_return_id(sent.key)):
             return True
-        return self.received.names_other_sender(asked) and sent.verdict.reason != WRONG_AGENT
+        return self.received.names_other_sender(request) and sent.verdict.reason != WRONG_AGENT
 
-    def _find_received(
+    def _find_incoming_statuses(
         self, snapshot: ReadSnapshot, sent: dict[AskedPayment, FoundPayment | None]
     ) -> dict[AskedPayment, Verdict]:
         """Return the status for each request, unless that of its outgoing payment stands."""
         verdicts = {}
         gap = describe_gap(snapshot, self.received.bank)
-        for asked, received in zip(sent, self.received.find(snapshot, list(sent)), strict=True):
-            payment = sent[asked]
+        for request, received in zip(sent, self.received.find(snapshot, list(sent)), strict=True):
+            payment = sent[request]
             is_sent = payment and payment.key and not is_return_id(payment.key)
-            if not is_sent and (offered := self.offers.find_status(snapshot, asked)):
-                verdicts[asked] = offered
+            if not is_sent and (offered := self.offers.find_status(snapshot, request)):
+                verdicts[request] = offered
             elif received and not (payment and received is DIRECTION_NEEDED):
-                verdicts[asked] = received
+                verdicts[request] = received
             elif payment is None and gap:
-                verdicts[asked] = Verdict(PENDING, None, gap)
+                verdicts[request] = Verdict(PENDING, None, gap)
             elif payment is None:
-                verdicts[asked] = UNKNOWN if get_ledger_uetr(asked.original) else _NOT_STORED
+                verdicts[request] = UNKNOWN if get_ledger_uetr(request.original) else _NOT_STORED
         return verdicts
 
 
-def _to_status(asked: AskedPayment, payment: FoundPayment) -> RequestedStatus:
+def _to_status(request: AskedPayment, payment: FoundPayment) -> RequestedStatus:
     id_ = parse_uetr_id(payment.key)
-    is_searched = id_ and id_.uetr != get_ledger_uetr(asked.original)
+    is_searched = id_ and id_.uetr != get_ledger_uetr(request.original)
     return RequestedStatus(payment.verdict, id_.uetr if id_ and is_searched else None)

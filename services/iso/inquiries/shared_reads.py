@@ -61,7 +61,7 @@ class SharedReads:
         self.own_claims = SharedLookup(self._make_claims, CALLS_MAX)
         self.final_statuses = SharedLookup(self._check_final_statuses, CALLS_MAX)
         self.current_statuses = SharedLookup(self._fetch_current_statuses, CALLS_MAX)
-        self.unassigned = SharedLookup(self._find_unassigned, CALLS_MAX)
+        self.unassigned = SharedLookup(self._find_unassigned_messages, CALLS_MAX)
 
     async def may_have_lost_hits(self) -> bool:
         """Return whether a restore may have lost an undecided hit."""
@@ -87,7 +87,8 @@ class SharedReads:
     ) -> dict[AskedPayment, UetrId | Verdict | None]:
         return await self._database.read(
             lambda connection: {
-                asked: search_sent_payment(connection, self._vault, asked) for asked in requests
+                request: search_sent_payment(connection, self._vault, request)
+                for request in requests
             }
         )
 
@@ -129,7 +130,9 @@ class SharedReads:
                 verdicts[numbers[key]] = verdict
         return verdicts
 
-    async def _find_unassigned(self, first_ids: Sequence[bytes]) -> dict[bytes, MessageRow]:
+    async def _find_unassigned_messages(
+        self, first_ids: Sequence[bytes]
+    ) -> dict[bytes, MessageRow]:
         """Return an unanswered message that may become another attempt, by the first one's id."""
         keys = await self._database.read(message_store.open_keys, PAYMENT_CONTENT_TYPES)
         keys = [key for key in keys if key in first_ids or parse_uetr_id(key) is None]

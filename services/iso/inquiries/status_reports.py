@@ -22,20 +22,20 @@ async def build_status_replies(
 ) -> list[Reply]:
     """Return a pacs.002 for each payment in the status requests among these messages."""
     requests = [
-        (row, message, position, asked)
+        (row, message, position, request)
         for row, message in inquiries
         if isinstance(message.content, StatusRequest)
-        for position, asked in enumerate(message.content.payments, 1)
+        for position, request in enumerate(message.content.payments, 1)
     ]
     if not requests:
         return []
-    statuses = await source.find([asked for *_, asked in requests])
+    statuses = await source.find([request for *_, request in requests])
 
     def build_replies() -> list[Reply]:
         replies = []
-        for row, message, position, asked in requests:
+        for row, message, position, request in requests:
             message_id = response_message_id(row.key, str(position))
-            verdict, uetr = statuses[asked]
+            verdict, uetr = statuses[request]
             content = write_status_report(
                 responder, message, position, verdict, get_arrival_time(row), message_id, uetr
             )

@@ -40,6 +40,8 @@ class DeclaredForms:
         """Until when a payment without a UETR may still reach the ledger without a claim."""
         self.uetr_since_ms: int | None = None
         """When `uetr` was declared, or 0 if that block is lost."""
+        self.changed_ms = 0
+        """When the current form was declared, or 0 if that block is lost."""
         self._check = check
         self._refusals = refusals
         self._valid_for_ms = valid_for_ms
@@ -95,6 +97,7 @@ class DeclaredForms:
         if self.history[-1:] in (["txid"], [""]):
             self.blocked_until_ms = change.until_ms
         self.history.append(change.form)
+        self.changed_ms = change.since_ms
         if change.form == "uetr":
             self.uetr_since_ms = change.since_ms
         if (self._is_recorded or self.current == "uetr") and self.current != self.setting:

@@ -145,7 +145,7 @@ class LedgerStatus:
     async def resolve_statuses(
         self, payments: Sequence[PaymentWithRow], lookups: Lookups
     ) -> StatusesByMessage:
-        """Return the status that the lookup of its own id gives each payment."""
+        """Return the status that the lookup of its id gives each payment."""
         facts = await self.gather_facts(payments, lookups, {})
         return {number: compare_message(item.evidence).verdict for number, item in facts.items()}
 

@@ -186,7 +186,7 @@ def find_accompanying_note(
     snapshot: ReadSnapshot, account: bytes, id_: bytes, prefixes: Collection[bytes]
 ) -> bytes | None:
     """Return the note with one of these prefixes that an account recorded just before its
-    payment `id_`. Return None if there is none, or if the account has recorded different ones.
+    payment `id_`. Return None unless the account has recorded exactly one such note.
     """
     if (payment := find_indexed_use(snapshot, account, id_)) is None:
         return None

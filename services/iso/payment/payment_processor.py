@@ -67,7 +67,11 @@ from tallystick.services.iso.payment.routed_payment import (
     build_interbank_messages,
     verify_evidence,
 )
-from tallystick.services.iso.payment.step_plan import Obstructed, plan_obstructed, plan_steps
+from tallystick.services.iso.payment.step_plan import (
+    Obstructed,
+    plan_steps,
+    plan_steps_after_obstacles,
+)
 from tallystick.services.iso.payment.transaction_claims import TransactionClaims
 from tallystick.services.iso.payment.value_dates import ValueDates
 from tallystick.services.iso.screening.screener import MessageScreening
@@ -380,7 +384,7 @@ class PaymentProcessor:
         """Report why payments were not made. A final rejection is first recorded on the ledger."""
         if not stopped:
             return
-        plan = plan_obstructed(stopped)
+        plan = plan_steps_after_obstacles(stopped)
         report(plan.answers)
         lookups = await self._ledger.refusals.record(
             {row.key: verdict for (row, _), verdict in plan.refusals}, lookup_ms

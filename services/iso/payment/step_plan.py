@@ -46,7 +46,7 @@ def plan_steps(payments: Sequence[PaymentWithRow], facts: Mapping[int, Facts]) -
     return plan
 
 
-def plan_obstructed(payments: Sequence[Obstructed]) -> StepPlan:
+def plan_steps_after_obstacles(payments: Sequence[Obstructed]) -> StepPlan:
     """Decide again for messages that cannot be paid. Each gets an answer or a refusal."""
     facts = {}
     for (row, _), cause in payments:

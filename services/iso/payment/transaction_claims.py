@@ -28,6 +28,7 @@ from tallystick.services.iso.status.claims import (
     find_claim,
     get_form,
     read_claim,
+    verify_claim,
 )
 from tallystick.services.iso.status.lookups import (
     Lookup,
@@ -95,13 +96,18 @@ class TransactionClaims:
         lookups = {**lookups, **await self.duplicate_check.look_up(list(ids - lookups.keys()))}
         contested_ids = {_derive_claim_id(message, row.key) for row, message in rivals}
         claims: dict[int, Claim | Verdict] = {}
+        facts: dict[int, DeclaredFacts] = {}
         unclaimed = []
         for payment in payments:
             row, message = payment
-            id_, facts = _derive_claim_id(message, row.key), None
+            id_ = _derive_claim_id(message, row.key)
             if has_history:
-                facts = self._build_facts(payment, declared, lookups, id_ in contested_ids)
-            claim = self._confirmed.get(id_) or find_claim(message, facts, is_indexed)
+                facts[row.number] = self._build_facts(
+                    payment, declared, lookups, id_ in contested_ids
+                )
+            claim = self._confirmed.get(id_) or find_claim(
+                message, facts.get(row.number), is_indexed
+            )
             if isinstance(claim, MustClaim):
                 unclaimed.append(payment)
             elif claim is not None:
@@ -112,7 +118,11 @@ class TransactionClaims:
                 message, bool(row.signed), lookups[row.key] if has_history else None
             )
             claimants[_derive_claim_id(message, row.key)].append(claimant)
-        return claims | await self._submit_claims(unclaimed, claimants, declared)
+        claims |= await self._submit_claims(unclaimed, claimants, declared)
+        for row, message in payments:
+            if has_history and isinstance(claim := claims.get(row.number), Claim):
+                claims[row.number] = verify_claim(claim, message, facts[row.number])
+        return claims
 
     def _build_facts(
         self, payment: PaymentWithRow, declared: str, lookups: Lookups, has_other_form: bool
@@ -120,6 +130,7 @@ class TransactionClaims:
         row, message = payment
         derived_uetr, _ = _identify_claim(message, row.key)
         since_ms = self.forms.uetr_since_ms
+        is_first_attempt = row.key == derive_message_key(message)
         return DeclaredFacts(
             declared,
             claim=lookups[_derive_claim_id(message, row.key)],
@@ -128,6 +139,7 @@ class TransactionClaims:
             has_other_form=has_other_form,
             is_changing=self.wallet.now_ms() < self.forms.blocked_until_ms,
             requires_uetr=since_ms is not None and row.came_ms >= since_ms,
+            follows_declaration=is_first_attempt and row.came_ms >= self.forms.changed_ms,
         )
 
     async def _submit_claims(
@@ -154,7 +166,7 @@ class TransactionClaims:
         return {number: claims[id_] for number, id_ in ids.items()}
 
     async def find_claims(self, derived_uetrs: Sequence[str]) -> dict[str, Claim | Verdict | None]:
-        """Return the claim on each `TxId`, None if there is none, or PDNG if that is unknown."""
+        """Return the claim on each `TxId`, None if it is unclaimed, or PDNG if unknown."""
         uetrs = {TransactionClaim.derive_id(uetr): uetr for uetr in derived_uetrs}
         claims = {
             uetrs[id_]: read_claim(lookup, uetrs[id_])

@@ -6,7 +6,8 @@ both forms share. The ledger admits only one.
 
 A payment in the form that the bank has declared only reads the claim, unless the store has its
 other form. Each message is stored before it looks for the other, so at least one of them finds it,
-and makes the claim for the one that may have proceeded.
+and makes the claim for the one that may have proceeded. A change of the declared form can break
+that agreement, so the owner of a claim also passes `verify_claim`.
 """
 
 from collections.abc import Sequence
@@ -17,7 +18,7 @@ from typing import Final, NamedTuple
 from tallystick.network.iso20022.messages import Message
 from tallystick.services.iso.messages.header_totals import list_equivalent_messages
 from tallystick.services.iso.messages.message_ids import deduplication_hash, get_uetr
-from tallystick.services.iso.messages.payment_status import PENDING, Verdict
+from tallystick.services.iso.messages.payment_status import DUPLICATE_UETR, PENDING, Verdict
 from tallystick.services.iso.messages.transaction_ids import (
     derive_transaction_uetr,
     lacks_uetr,
@@ -27,6 +28,7 @@ from tallystick.services.iso.status.comparison import get_id_status
 from tallystick.services.iso.status.lookups import (
     Foreign,
     Lookup,
+    Remembered,
     Unavailable,
     Unknown,
     Unused,
@@ -48,6 +50,14 @@ _FORM_CHANGED: Final = Verdict(
     None,
     "payment_id has changed. The payment waits until earlier ones have expired.",
     is_waiting=True,
+)
+_CLAIM_OUTDATED: Final = Verdict(
+    PENDING,
+    None,
+    "Do not pay again: payment_id has changed since this TxId was first sent, so its other form may "
+    "have been paid. An operator must run `tallystick iso resolve`.",
+    is_waiting=True,
+    is_unverifiable=True,
 )
 
 
@@ -82,6 +92,8 @@ class DeclaredFacts(NamedTuple):
     is_changing: bool
     """Whether a payment without a UETR may still reach the ledger without a claim."""
     requires_uetr: bool
+    follows_declaration: bool
+    """Whether the message is a first attempt that was stored after `form` was declared."""
 
 
 class Claimant(NamedTuple):
@@ -102,19 +114,41 @@ def find_claim(
         return _NOT_INDEXED
     if declared is None:
         return MustClaim()
-    if _may_be_used(declared.claim):
+    if _is_possible_use(declared.claim):
         return read_claim(declared.claim, derived_uetr)
-    is_new = not _may_be_used(declared.own)
+    is_new = not _is_possible_use(declared.own)
     if is_new and declared.is_changing and not lacks_uetr(message):
         return _FORM_CHANGED
     if declared.has_other_form:
         return MustClaim()
     if is_new and declared.requires_uetr and lacks_uetr(message):
         return _UETR_REQUIRED
-    if get_uetr(message) != derived_uetr and _may_be_used(declared.derived):
+    if get_uetr(message) != derived_uetr and _is_possible_use(declared.derived):
         is_unknown = isinstance(declared.derived, Unknown)
         return get_id_status(declared.derived) if is_unknown else Claim(derived_uetr, b"")
     return None if get_form(message) == declared.form else MustClaim()
+
+
+def verify_claim(claim: Claim, message: Message, declared: DeclaredFacts) -> Claim | Verdict:
+    """Return the claim that applies to a message, or PDNG if it may not rely on its own.
+
+    Around a change of `payment_id`, a claim can reach the ledger after the other form has proceeded
+    without one.
+    """
+    is_reused = classify_claim(claim, message) is Standing.REUSED
+    if claim.uetr != get_uetr(message) or is_reused or _is_possible_use(declared.own):
+        return claim
+    if not lacks_uetr(message):
+        is_refused_copy = get_id_status(declared.derived).reason == DUPLICATE_UETR
+        if isinstance(declared.derived, Unavailable | Remembered):
+            return get_id_status(declared.derived)
+        if _is_possible_use(declared.derived) and not is_refused_copy:
+            return Claim(derive_transaction_uetr(message.content) or "", b"")
+        if declared.is_changing:
+            return _FORM_CHANGED
+    is_undeclared = declared.follows_declaration and declared.form not in ("any", get_form(message))
+    may_be_inherited = _is_possible_use(declared.claim) or declared.has_other_form
+    return _CLAIM_OUTDATED if is_undeclared and may_be_inherited else claim
 
 
 def choose_claim(claimants: Sequence[Claimant], declared_form: str) -> Claim | Verdict:
@@ -126,7 +160,7 @@ def choose_claim(claimants: Sequence[Claimant], declared_form: str) -> Claim | V
 
     def rank(claimant: Claimant) -> tuple[bool, ...]:
         return (
-            claimant.lookup is None or not _may_be_used(claimant.lookup),
+            claimant.lookup is None or not _is_possible_use(claimant.lookup),
             not claimant.is_signed,
             get_form(claimant.message) != declared_form,
             lacks_uetr(claimant.message),
@@ -179,7 +213,7 @@ def get_form(message: Message) -> str:
     return "txid" if lacks_uetr(message) else "uetr"
 
 
-def _may_be_used(lookup: Lookup) -> bool:
+def _is_possible_use(lookup: Lookup) -> bool:
     """Disregard other accounts, or a customer could claim a `TxId`."""
     return not isinstance(lookup, Unused | Foreign)
 

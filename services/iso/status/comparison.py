@@ -206,7 +206,7 @@ def _compare_with_lookup(evidence: Evidence) -> Comparison:
                 return _compare_with_settlement(evidence, lookup, outcome)
             if not outcome.is_final:
                 return Comparison(Match.UNPROVEN, outcome)
-            is_known = evidence.is_own_transaction or _was_reported(evidence, REJECTED)
+            is_known = evidence.is_own_transaction or _has_reported_status(evidence, REJECTED)
             has_same_amount = is_known or _has_same_amount(evidence, lookup)
             return _compare_with_rejection(evidence, outcome, has_same_amount)
         case _:
@@ -260,7 +260,7 @@ def _compare_with_settlement(
         return same
     if is_same is False and not evidence.is_ordered_return:
         return different
-    if _was_reported(evidence, SETTLED):
+    if _has_reported_status(evidence, SETTLED):
         return same
     if evidence.rival is Rival.PAID or not _has_same_amount(evidence, payment):
         return different
@@ -304,7 +304,7 @@ def _match_fingerprint(evidence: Evidence) -> bool | None:
     return None
 
 
-def _was_reported(evidence: Evidence, status: str) -> bool:
+def _has_reported_status(evidence: Evidence, status: str) -> bool:
     return evidence.reported is not None and evidence.reported.status == status
 
 

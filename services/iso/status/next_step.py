@@ -205,6 +205,8 @@ def _choose_copy_status(facts: Facts, original: Evidence) -> Verdict:
     is_open = other.match is not Match.DIFFERENT and original.is_resolved_as_paid is None
     if facts.standing is Standing.POSSIBLE_COPY and is_open:
         return ORIGINAL_LOST
+    if own.verdict.status == REJECTED and isinstance(original.lookup, Unused):
+        return replace(other.verdict, is_unverifiable=True)  # `verify_claim` may stop the original
     return other.verdict
 
 

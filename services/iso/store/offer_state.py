@@ -76,7 +76,7 @@ class Offer(NamedTuple):
 
     @property
     def forbids_payment(self) -> bool:
-        """Whether the hub has refused the offer, or was told that it has failed."""
+        """Whether the hub has refused the offer, or was notified that it has failed."""
         return bool(self.refusal) or self.state is OfferState.REJECTED
 
 

@@ -41,7 +41,7 @@ def record_unproven(
         connection.execute(statement.values(unproven_id=id_, unproven_ms=since_ms, due_ms=due_ms))
 
 
-def list_unresolved(connection: Connection, ids: Sequence[bytes] = ()) -> list[MessageRow]:
+def list_unresolved_messages(connection: Connection, ids: Sequence[bytes] = ()) -> list[MessageRow]:
     """Return the oldest messages that await a resolution.
 
     With `ids`, return those of these payments, or else their messages that have ended with AM05.

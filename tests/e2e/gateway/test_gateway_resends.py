@@ -5,6 +5,7 @@ import json
 import re
 import uuid
 from contextlib import asynccontextmanager
+from functools import partial
 from unittest.mock import AsyncMock
 
 import pytest
@@ -21,10 +22,12 @@ from tallystick.services.iso.store.message_store import read_backlog
 from tallystick.services.iso.store.unproven_messages import BACKLOG_MS_MAX
 from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.client import Wallet
+from tests.books.postgres import server
 from tests.e2e.gateway.gateway_pair import payer, serve_payer
 from tests.e2e.gateway.stepped_gateway import build_message, execute_sql
+from tests.e2e.gateway.upgrading_bank import pay_during_upgrade
 
-__all__ = ["payer"]
+__all__ = ["payer", "server"]
 
 
 @pytest.fixture
@@ -200,10 +203,23 @@ async def test_conflict_between_two_unpaid_messages_allows_a_refund(restore, mon
         assert await hub.answers(other) + await hub.answers(request) == ["RJCT NARR"] * 2
 
 
-async def test_paid_message_gets_acsc_after_another_was_rejected_under_its_key(restore):
+@pytest.fixture(params=["this release", pytest.param("upgrade", marks=pytest.mark.long)])
+def pay(request, restore, payer, tmp_path):
+    """Return a function that pays a message from a store that is then lost."""
+
+    async def pay_with_this_release(text):
+        async with restore() as hub:
+            return await hub.answers(text)
+
+    if request.param == "this release":
+        return pay_with_this_release
+    database = request.getfixturevalue("server").create_database()
+    return partial(pay_during_upgrade, payer, tmp_path, database)
+
+
+async def test_paid_message_gets_acsc_after_another_was_rejected_under_its_key(restore, pay):
     paid, _, request = build_messages()
-    async with restore() as hub:
-        assert await hub.answers(paid) == ["ACSC"]
+    assert await pay(paid) == ["ACSC"]
     async with restore() as hub:
         assert await hub.answers(paid.replace(">1.00<", ">2.00<")) == ["RJCT AM05"]
         assert await hub.answers(request) + await hub.answers(paid) == ["ACSC"] * 2

@@ -200,10 +200,13 @@ async def test_nothing_is_rejected_without_a_quorum(net, banks):
         assert await a.wait_for_status("out", old) == "RJCT AB06"
 
 
-@pytest.fixture
-def old_gateway(net, tmp_path):
+@pytest.fixture(
+    params=[("38c6d2d", "0.4.0"), pytest.param(("c512541", "0.5.0"), marks=pytest.mark.long)],
+    ids=lambda release: release[1],
+)
+def old_gateway(request, net, tmp_path):
     try:
-        python = unpack_previous_release(tmp_path, "38c6d2d", "0.4.0")
+        python = unpack_previous_release(tmp_path, *request.param)
     except ScriptError as error:
         pytest.skip(str(error))
     local = net.gateways[2]
