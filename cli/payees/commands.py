@@ -2,7 +2,7 @@
 
 The directory lets payment files identify payees by name, IBAN, or bank and account number. The
 books service stores and validates the entries, and records who changed what and when.
-`payment_file.payee_lookup` resolves the payees of a payment file.
+`wallet.payment_files.payee_directory` resolves the payees of a payment file.
 """
 
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,4 +1,4 @@
-"""Prevents a line of a payment file from being paid twice: journals, results and id lookups.
+"""Pays each line of a payment file at most once. Start with `loader` and `sender`.
 
 `core.payment_file` parses the file.
 """

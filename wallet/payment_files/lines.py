@@ -1,11 +1,12 @@
 """Converts each line of a payment file to an unsigned transaction, and to the (account, id) pair
-that identifies it on the ledger.
+that identifies it on the ledger. Also defines a line's result.
 """
 
 from datetime import datetime
 
 from msgspec import structs
 
+from tallystick.network.proofs.id_statements import NO_TERMS, IdUse
 from tallystick.network.wire.transactions import Payment, Transfer
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import hold_builder
@@ -14,6 +15,7 @@ from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.tx_builder import transfer
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.payment_files.journal import Key
+from tallystick.wallet.submission.used_ids import UsedBefore
 
 PaymentResult = FinalOutcome | WalletError
 
@@ -62,6 +64,12 @@ def build_holdable_payment(
     if 0 < line.settle_by_ms < payment.valid_until_ms:
         return structs.replace(payment, valid_until_ms=line.settle_by_ms)
     return payment
+
+
+def get_remembered_outcome(result: PaymentResult) -> IdUse | None:
+    """Return the final outcome of a line without a receipt, if f+1 validators agree on it."""
+    use = result.use if isinstance(result, UsedBefore) else None
+    return use if use and (use.has_failed or (use.is_settled and use.terms != NO_TERMS)) else None
 
 
 def to_local_time(time: datetime) -> datetime:

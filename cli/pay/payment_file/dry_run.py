@@ -9,11 +9,10 @@ from typing import Any
 
 import typer
 
-from tallystick.cli.pay.payment_file.payee_lookup import Directory
+from tallystick.cli.pay.payment_file.payee_lookup import show_payees
 from tallystick.cli.pay.payment_file.results import (
     SHOWN_MAX,
     build_payment_row,
-    get_remembered_outcome,
 )
 from tallystick.cli.wallet_support.output import show_json, show_table
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
@@ -27,7 +26,8 @@ from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import BadKeystore, WalletError
 from tallystick.wallet.keys import keystore
-from tallystick.wallet.payment_files.lines import PaymentResult
+from tallystick.wallet.payment_files.lines import PaymentResult, get_remembered_outcome
+from tallystick.wallet.payment_files.payee_directory import Directory
 
 NEW = "new"
 PAID = "already paid"
@@ -128,7 +128,7 @@ def show_preview(
         _show_rows(earlier_rows, ("line", "id", "amount", "state"))
     if directory.rows:
         typer.echo("Payees from your bank's directory:")
-        directory.show()
+        show_payees(directory)
         typer.echo(
             f"\nIf these payees are correct, pay with --payees {directory.confirmation_code}"
         )

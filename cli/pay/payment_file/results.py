@@ -13,11 +13,9 @@ from typing import Any, Final
 
 import typer
 
-from tallystick.cli.pay.payment_file.options import FileJob
 from tallystick.cli.wallet_support.outcome_output import build_outcome_document
 from tallystick.cli.wallet_support.output import convert_os_error, show_json, show_table
 from tallystick.common.atomic_files import write_output
-from tallystick.network.proofs.id_statements import NO_TERMS, IdUse
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
@@ -30,7 +28,8 @@ from tallystick.wallet.core.retry_ids import line_as_sent
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotAccepted, OutcomeUnknown, WalletError
 from tallystick.wallet.history.approvals import ApprovalPending
-from tallystick.wallet.payment_files.lines import PaymentResult
+from tallystick.wallet.payment_files.job import FileJob
+from tallystick.wallet.payment_files.lines import PaymentResult, get_remembered_outcome
 from tallystick.wallet.payment_files.results_file import encode_results
 from tallystick.wallet.submission.used_ids import UsedBefore
 
@@ -51,12 +50,6 @@ def build_payment_row(line: Line, terms: Terms) -> dict[str, Any]:
         "amount": terms.text(line.amount_minor, line.asset),
         "asset": line.asset,
     }
-
-
-def get_remembered_outcome(result: PaymentResult) -> IdUse | None:
-    """Return the final outcome of a line without a receipt, if f+1 validators agree on it."""
-    use = result.use if isinstance(result, UsedBefore) else None
-    return use if use and (use.has_failed or (use.is_settled and use.terms != NO_TERMS)) else None
 
 
 def build_result_row(line: Line, result: PaymentResult, terms: Terms) -> dict[str, Any]:

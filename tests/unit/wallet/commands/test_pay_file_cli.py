@@ -11,10 +11,11 @@ from typing import Any
 
 import pytest
 
-from tallystick.cli.pay.payment_file import command, loader
+from tallystick.cli.pay.payment_file import command
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.payment_files import duplicate_detection as earlier
+from tallystick.wallet.payment_files import loader
 from tallystick.wallet.payment_files.journal import Journal
 from tallystick.wallet.submission import bulk
 from tests.unit.wallet.cli_harness import CliHarness

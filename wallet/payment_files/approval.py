@@ -8,18 +8,14 @@ A file that is listed or was declined stays with the approvers, even if one key 
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import product
 
-import typer
-
-from tallystick.cli.pay.payment_file.options import FileJob
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.approval_terms import BATCH_MAX
-from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.signed_transaction import build_reference
 from tallystick.wallet.errors import (
@@ -37,6 +33,7 @@ from tallystick.wallet.history.approvals import (
     ApprovalPending,
     ListedApproval,
 )
+from tallystick.wallet.payment_files.job import FileJob
 from tallystick.wallet.payment_files.lines import (
     PaymentResult,
     build_holdable_payment,
@@ -49,7 +46,12 @@ _UNSUPPORTED_REASONS = RejectReason.BAD_REQUEST, RejectReason.BAD_FIELD, RejectR
 
 
 async def request_approvals(
-    wallet: Wallet, job: FileJob, lines: Sequence[Line], indexes: Sequence[int], now_ms: int
+    wallet: Wallet,
+    job: FileJob,
+    lines: Sequence[Line],
+    indexes: Sequence[int],
+    now_ms: int,
+    warn: Callable[[str], None],
 ) -> dict[int, PaymentResult]:
     """List the lines at `indexes` whose accounts need approval, and return their results."""
     by_account: dict[AccountId, list[int]] = defaultdict(list)
@@ -64,7 +66,7 @@ async def request_approvals(
             cause = "it failed" if isinstance(error, DecisionUnknown) else error.message
             message = f"not sent: cannot check whether an approver declined the file ({cause})"
             hint = "Run the same command again when the books service responds."
-            typer.echo(escape_controls(f"{job.file}: {message}. {hint}"), err=True)
+            warn(f"{job.file}: {message}. {hint}")
             results |= dict.fromkeys(own_indexes, Unreachable(message, hint=hint))
             continue
         if needs_approval:

@@ -1,25 +1,20 @@
 """Loads a payment file for `pay --file` and checks its lines against the payments recorded in the
 journals.
 
-This module finds lines whose id is already used by a different payment. `wallet.payment_files`
-finds duplicates under other ids, and `command` sends the payments.
+This module finds lines whose id is already used by a different payment. `duplicate_detection`
+finds duplicates under other ids, and `sender` sends the payments.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Protocol, TypeVar
 
-import typer
-
-from tallystick.cli.pay.payment_file.options import FileJob
-from tallystick.cli.pay.payment_file.payee_lookup import Directory
-from tallystick.cli.pay.payment_file.results import warn_not_written
-from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.card_numbers import card_number_error_message, find_texts_with_card_numbers
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.batch_ids import scope_file
-from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.core.payment_file import Line, PayeeResolver, PaymentFile, parse_payment_file
 from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, line_for_attempt
@@ -32,6 +27,7 @@ from tallystick.wallet.payment_files.duplicate_detection import (
     find_journal_matches,
 )
 from tallystick.wallet.payment_files.id_conflicts import id_conflict_message, rejected_id_message
+from tallystick.wallet.payment_files.job import FileJob
 from tallystick.wallet.payment_files.journal import Journal, Key
 from tallystick.wallet.payment_files.lines import (
     PaymentResult,
@@ -40,15 +36,29 @@ from tallystick.wallet.payment_files.lines import (
     to_local_time,
 )
 from tallystick.wallet.payment_files.network_lookup import NetworkLookup, look_up_lines
+from tallystick.wallet.payment_files.payee_directory import Directory
 from tallystick.wallet.payment_files.results_file import read_rejections
 from tallystick.wallet.payment_files.retry_rejected import RetryPlan, plan_retries
+
+T = TypeVar("T")
+
+
+class WalletSource(Protocol):
+    """Opens a separate wallet for each query that precedes sending."""
+
+    @property
+    def folder(self) -> Path:
+        """The folder of the network file."""
+
+    def run(self, call: Callable[[Wallet], Awaitable[T]], *, key: bool) -> T:
+        """Run `call` with a new wallet, which can sign only if `key` is set."""
 
 
 @dataclass(slots=True)
 class PaymentFileLoader:
     """State of one `pay --file` run: the payment file, its journal and the paying wallet."""
 
-    wallet_options: WalletOptions
+    wallets: WalletSource
     job: FileJob
     wallet: Wallet
     journal: Journal
@@ -77,7 +87,7 @@ class PaymentFileLoader:
 
     def load(self, content: bytes, account: AccountId | None) -> PaymentFile:
         """Parse the payment file, and report as errors the lines that conflict with payments
-        recorded by earlier runs.
+        recorded by earlier runs. Warnings are returned in the file's `remarks`.
         """
         self.settled = dict(self.journal.settled)
         payments = scope_file(self._parse_file(content, account), self.job.batch_prefix)
@@ -88,7 +98,7 @@ class PaymentFileLoader:
         matches = find_journal_matches(
             payments.lines,
             self.journal,
-            self.wallet_options.folder,
+            self.wallets.folder,
             self.wallet.digester,
             self.wallet.terms.max_validity_ms,
             self.wallet.now_ms(),
@@ -108,8 +118,6 @@ class PaymentFileLoader:
             errors |= matches.suspected_duplicates
             if matches.warning:
                 warnings.append(matches.warning)
-        for warning in warnings:
-            typer.secho(f"warning: {escape_controls(warning)}", fg="yellow", err=True)
         return add_line_errors(replace(payments, remarks=tuple(warnings)), errors)
 
     def _apply_earlier_correction(self, line: Line) -> Line:
@@ -161,16 +169,14 @@ class PaymentFileLoader:
             return wallet.terms
 
         try:
-            self.wallet.terms = self.wallet_options.run(fetch_terms, key=False)
+            self.wallet.terms = self.wallets.run(fetch_terms, key=False)
         except WalletError as error:
             warning = f"could not look up the assets added since genesis: {error.message}"
             return replace(payments, remarks=(*payments.remarks, warning))
         return parse_payment_file(content, self.wallet.terms, *parse_args, resolve_payee)
 
     def _look_up_payees(self, payee_names: Sequence[str]) -> Mapping[str, Meant]:
-        return self.wallet_options.run(
-            lambda wallet: wallet.books.payees.find(payee_names), key=False
-        )
+        return self.wallets.run(lambda wallet: wallet.books.payees.find(payee_names), key=False)
 
     def check_against_network(self, payments: PaymentFile) -> PaymentFile:
         """Ask the network whether payments that this computer has no record of were already sent
@@ -200,7 +206,7 @@ class PaymentFileLoader:
             )
 
         self.queried_ms = self.wallet.now_ms()
-        lookup = self.wallet_options.run(run_lookup, key=False)
+        lookup = self.wallets.run(run_lookup, key=False)
         self.outcomes |= lookup.outcomes
         new_lines = [line for line in unsent_lines if line_key(line) not in lookup.outcomes]
         return add_line_errors(payments, _find_card_number_errors(new_lines) | lookup.errors)
@@ -218,7 +224,7 @@ class PaymentFileLoader:
             return await plan_retries(wallet, payments.lines)
 
         self.queried_ms = self.wallet.now_ms()
-        plan = self.wallet_options.run(build_plan, key=False)
+        plan = self.wallets.run(build_plan, key=False)
         self.outcomes |= plan.outcomes
         self.skipped_lines = plan.skipped_lines
         return add_line_errors(replace(payments, lines=tuple(plan.lines)), plan.errors)
@@ -255,17 +261,14 @@ class PaymentFileLoader:
         """Record in the journal which payments have settled, so that a later dry run can show them
         as paid.
 
-        A write failure only causes a warning, because payments do not depend on these records.
+        Raises `OSError` if the write fails. Payments do not depend on these records.
         """
         heights: dict[bytes, int] = {
             result.reference.digest: result.height or 0
             for result in results
             if isinstance(result, Settled)
         }
-        try:
-            self.journal.record_settled(heights)
-        except OSError as error:
-            warn_not_written(error)
+        self.journal.record_settled(heights)
 
 
 def _find_card_number_errors(lines: Sequence[Line]) -> dict[int, str]:
