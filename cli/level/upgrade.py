@@ -1,9 +1,10 @@
-"""Sends protocol upgrades and prints their outcomes, for any number of levels.
+"""Prints the progress and outcomes of protocol upgrades, for any number of levels.
 
-`commands` defines the options, and `wallet.governance` builds the upgrades and their files.
+`commands` defines the options, and `wallet.governance` builds and sends the upgrades.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
+from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
@@ -31,7 +32,7 @@ from tallystick.cli.wallet_support.submission import Sender
 from tallystick.common.atomic_files import write_output
 from tallystick.wallet._api.governance import CONTROLS_LEVEL
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.approvals import Approval, build_signed_transaction
+from tallystick.wallet.core.approvals import Approval
 from tallystick.wallet.core.display_text import format_timestamp
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.upgrade_readiness import (
@@ -40,18 +41,20 @@ from tallystick.wallet.core.upgrade_readiness import (
     Readiness,
     ReadyAnswer,
 )
-from tallystick.wallet.errors import BadFile, WalletError
+from tallystick.wallet.errors import WalletError
 from tallystick.wallet.governance.protocol_upgrade import (
     ValidatorsNotReady,
     build_upgrade_approvals,
     collect_latest_readiness,
-    derive_upgrade_id,
-    fetch_level_range,
     find_approvable_level,
 )
 from tallystick.wallet.governance.upgrade_approvals import encode_approvals, get_target_level
+from tallystick.wallet.governance.upgrade_series import (
+    UpgradeSeries,
+    plan_approved_upgrades,
+    plan_latest_upgrades,
+)
 from tallystick.wallet.governance.upgrade_submission import submit_upgrade
-from tallystick.wallet.reads.protocol_level import wait_for_lagging_nodes
 
 
 async def send_upgrade(
@@ -62,11 +65,7 @@ async def send_upgrade(
     timeout_s: float | None,
 ) -> Outcome:
     """Send the upgrade to `level`, print the next steps if it settles, and return its outcome."""
-
-    def warn(message: str) -> None:
-        typer.secho(f"warning: {message}", fg="yellow", err=True)
-
-    outcome = await submit_upgrade(wallet, level, signatures, id_, timeout_s, warn)
+    outcome = await submit_upgrade(wallet, level, signatures, id_, timeout_s, _warn)
     if outcome:
         await report_next_steps(wallet, level)
     return outcome
@@ -102,7 +101,8 @@ async def upgrade_to_latest(
 
     Stops at the first upgrade that does not settle. With `--approvals`, sends nothing.
     """
-    current_level, latest_level = await fetch_level_range(wallet)
+    series = await plan_latest_upgrades(wallet, signatures, sender.id, sender.timeout_s, _warn)
+    current_level, latest_level = series.current_level, series.target_level
     if current_level < latest_level:
         await warn_of_outdated_clients(wallet, latest_level)
     if current_level < latest_level and sender.wallet_options.approvals is not None:
@@ -116,15 +116,9 @@ async def upgrade_to_latest(
             await _write_upgrade_approvals(wallet, levels, sender, sender.wallet_options.approvals)
             return EXIT_OK
 
-    async def send_level(level: int) -> Outcome:
-        id_ = derive_upgrade_id(sender.id, level)
-        return await send_upgrade(wallet, level, signatures, id_, sender.timeout_s)
-
     if current_level == latest_level and not sender.json:
         typer.echo(f"the network is already at the latest protocol level ({latest_level})")
-    exit_code = await _send_upgrades_in_order(
-        wallet, current_level, latest_level, send_level, sender.json
-    )
+    exit_code = await _send_and_report(wallet, series, sender.json)
     if current_level < latest_level and not sender.json:
         typer.echo(f"the network is now at the latest protocol level ({latest_level})")
     return exit_code
@@ -136,29 +130,14 @@ async def send_approved_upgrades(
     """Send the upgrades of an approval file, except those that the network has already performed.
     Print each outcome and return the exit code.
     """
-    transactions = {
-        get_target_level(upgrade): build_signed_transaction(upgrade) for upgrade in upgrades
-    }
-    current_level, _ = await fetch_level_range(wallet)
-    target_level = max(transactions)
-    if current_level + 1 < min(transactions):
-        raise BadFile(
-            f"the file starts at level {min(transactions)}, but the network is at level "
-            f"{current_level}"
-        )
-    if current_level < target_level:
-        await warn_of_outdated_clients(wallet, target_level)
-
-    async def send_level(level: int) -> Outcome:
-        await wait_for_lagging_nodes(wallet.endpoints, level - 1)
-        outcome = await wallet.send(transactions[level], timeout_s=timeout_s)
-        if outcome:
-            await report_next_steps(wallet, level)
-        return outcome
-
-    exit_code = await _send_upgrades_in_order(wallet, current_level, target_level, send_level, json)
+    series = await plan_approved_upgrades(wallet, upgrades, timeout_s)
+    if series.current_level < series.target_level:
+        await warn_of_outdated_clients(wallet, series.target_level)
+    exit_code = await _send_and_report(wallet, series, json)
     if not json:
-        typer.echo(f"the network is at protocol level {max(current_level, target_level)}")
+        typer.echo(
+            f"the network is at protocol level {max(series.current_level, series.target_level)}"
+        )
     return exit_code
 
 
@@ -190,34 +169,32 @@ def show_upgrades(series: Sequence[Approval], json: bool) -> None:
     )
 
 
-async def _send_upgrades_in_order(
-    wallet: Wallet,
-    current_level: int,
-    target_level: int,
-    send_level: Callable[[int], Awaitable[Outcome]],
-    json: bool,
-) -> int:
-    """Send the upgrades up to `target_level`, print them and return the exit code.
+def _warn(message: str) -> None:
+    typer.secho(f"warning: {message}", fg="yellow", err=True)
+
+
+async def _send_and_report(wallet: Wallet, series: UpgradeSeries, json: bool) -> int:
+    """Send the upgrades, print their outcomes and return the exit code.
 
     Without `json`, exits at the first upgrade that does not settle.
     """
     upgrades: list[dict[str, Any]] = []
-    report = {"level": current_level, "latest": target_level, "upgrades": upgrades}
+    report = {"level": series.current_level, "latest": series.target_level, "upgrades": upgrades}
     exit_code = EXIT_OK
-    for level in range(current_level + 1, target_level + 1):
-        try:
-            outcome = await send_level(level)
-        except WalletError as error:
-            is_not_ready = isinstance(error, ValidatorsNotReady)
-            exit_with_error(error, json, EXIT_REJECTED if is_not_ready else None, report)
-        exit_code = exit_code_for_outcome(outcome)
-        upgrades.append({"level": level} | build_outcome_document(outcome, wallet.terms))
-        if not json:
-            typer.echo(f"upgrade to level {level}: ", nl=False)
-            show_outcome(outcome, wallet.terms, json=False)
-        if exit_code != EXIT_OK:
-            break
-        report["level"] = level
+    try:
+        async with aclosing(series.send()) as outcomes:
+            async for level, outcome in outcomes:
+                if outcome:
+                    await report_next_steps(wallet, level)
+                    report["level"] = level
+                exit_code = exit_code_for_outcome(outcome)
+                upgrades.append({"level": level} | build_outcome_document(outcome, wallet.terms))
+                if not json:
+                    typer.echo(f"upgrade to level {level}: ", nl=False)
+                    show_outcome(outcome, wallet.terms, json=False)
+    except WalletError as error:
+        is_not_ready = isinstance(error, ValidatorsNotReady)
+        exit_with_error(error, json, EXIT_REJECTED if is_not_ready else None, report)
     SENT_RECORD.finish(exit_code)
     if json:
         show_json(report)

@@ -1,25 +1,14 @@
-"""The check that a validator set change leaves a working quorum, and its `--force` option."""
+"""The `--force` option and the warnings of the commands that change the validator set."""
 
-import time
-from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.network.wire.transactions import ActivateSpare
 from tallystick.wallet.core.display_text import escape_controls
-from tallystick.wallet.core.quorum_forecast import QuorumForecast, forecast_quorum
 from tallystick.wallet.core.validator_changes import ValidatorChange
-from tallystick.wallet.errors import WalletError
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
-
-GRACE_PERIOD_S: Final = 10.0
-"""How long the check is repeated before it refuses. A node that has just been started or added as a
-peer needs a few seconds to connect.
-"""
-RETRY_INTERVAL_S: Final = 0.5
 
 ForceChange = Annotated[
     bool,
@@ -31,79 +20,11 @@ ForceChange = Annotated[
 ]
 
 
-class NoQuorumAfterChange(WalletError):
-    """The change would stop the network, so it was not sent."""
-
-    code = "NO_QUORUM_AFTER_CHANGE"
-    hint = (
-        "Nothing was sent. Start the missing nodes, add them as peers of every validator, let them "
-        "catch up, and run the command again. --force skips this check, but only a quorum of the "
-        "new set can undo the change."
-    )
-
-
-class KeyNotHeld(WalletError):
-    """The change lists a key that the validator's node does not have, so it was not sent."""
-
-    code = "KEY_NOT_HELD"
-    hint = (
-        "Nothing was sent. Ask the node's operator for its current keys. --force skips this check."
-    )
-
-
 async def check_quorum(wallet: "Wallet", change: ValidatorChange, force: bool) -> None:
-    """Warn on stderr unless every validator of the new set is known to be ready.
+    """Run `check_validator_change`, and print its warnings to stderr."""
+    from tallystick.wallet.governance.quorum_check import check_validator_change
 
-    Raises:
-        NoQuorumAfterChange: The network would stop, and `force` is not set.
-        KeyNotHeld: A new validator could never vote, and `force` is not set.
-    """
-    try:
-        forecast = await _wait_for_quorum(wallet, change, 0.0 if force else GRACE_PERIOD_S)
-    except WalletError as error:
-        _warn(f"cannot check whether the new validator set has a quorum ({error.message})")
-        return
-    if forecast is None or not forecast.obstacles:
-        return
-    if forecast.would_stop and not force:
-        raise NoQuorumAfterChange(f"this change would stop the network. {forecast.describe()}")
-    new_ids = (
-        [change.spare]
-        if isinstance(change, ActivateSpare)
-        else [entry.id for entry in change.joining]
-    )
-    for node_id in new_ids:
-        if (obstacle := forecast.obstacles.get(node_id)) and obstacle.lacks_key and not force:
-            raise KeyNotHeld(f"validator {node_id} {obstacle.reason}")
-    if forecast.would_stop:
-        _warn(f"this change will stop the network. {forecast.describe()}")
-    elif forecast.ready_count < forecast.quorum:
-        _warn(f"cannot tell whether the network will continue. {forecast.describe()}")
-    else:
-        _warn(f"not every validator is known to be ready. {forecast.describe()}")
-
-
-async def _wait_for_quorum(
-    wallet: "Wallet", change: ValidatorChange, timeout_s: float
-) -> QuorumForecast | None:
-    """Return the first forecast in which the network may continue, or else the last one."""
-    import asyncio
-
-    from tallystick.wallet.reads.validator_survey import fetch_validator_survey
-
-    engine = wallet.network.genesis.engine
-
-    async def fetch_forecast() -> QuorumForecast | None:
-        survey = await fetch_validator_survey(wallet.endpoints, engine)
-        return forecast_quorum(survey, change, engine)
-
-    forecast = await fetch_forecast()
-    deadline_s = time.monotonic() + timeout_s
-    while forecast is not None and forecast.would_stop and time.monotonic() < deadline_s:
-        await asyncio.sleep(RETRY_INTERVAL_S)
-        with suppress(WalletError):  # a failed retry must not turn a refusal into a warning
-            forecast = await fetch_forecast()
-    return forecast
+    await check_validator_change(wallet, change, force, _warn)
 
 
 def _warn(message: str) -> None:

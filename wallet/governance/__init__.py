@@ -1,1 +1,1 @@
-"""Governance procedures of several steps: protocol upgrades and the governor's handover."""
+"""Governance procedures: protocol upgrades, the governor's handover and checks of changes."""

@@ -8,11 +8,11 @@ from typer.testing import CliRunner
 
 from localnet.waiting import wait_until
 from tallystick.__main__ import app
-from tallystick.cli.wallet_support import quorum_check
 from tallystick.deploy.validator.spare_node import prepare_spare
 from tallystick.network.handshake import Role, get_role
 from tallystick.node.config import load_config
 from tallystick.testing import RunningNetwork, free_base_port
+from tallystick.wallet.governance import quorum_check
 
 
 def wait_for_connections(network: RunningNetwork) -> None:

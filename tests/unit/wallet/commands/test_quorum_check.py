@@ -7,7 +7,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from tallystick.cli.wallet_support import quorum_check
+from tallystick.cli.wallet_support.quorum_check import check_quorum
 from tallystick.network.wire.membership import CheckpointKey, MemberEntry, SpareEntry
 from tallystick.network.wire.transactions import ActivateSpare, ChangeMembers
 from tallystick.network.wire.validator_survey import (
@@ -21,7 +21,7 @@ from tallystick.wallet.core.change_description import NameFormatter
 from tallystick.wallet.core.quorum_forecast import forecast_quorum
 from tallystick.wallet.core.validator_changes import describe_validator_change
 from tallystick.wallet.errors import WalletError
-from tallystick.wallet.reads import validator_survey
+from tallystick.wallet.governance import quorum_check
 from tallystick.wallet.transport.endpoints import HttpAnswer, Silent
 
 ENVELOPE = (1, 0, bytes(20), bytes(32), 0, bytes(32))
@@ -192,7 +192,7 @@ class FakeEndpoints:
 async def check(*responses, force=False):
     network = SimpleNamespace(genesis=SimpleNamespace(engine="pbft"))
     wallet = SimpleNamespace(network=network, endpoints=FakeEndpoints(*responses))
-    await quorum_check.check_quorum(wallet, ADD_FIFTH, force)
+    await check_quorum(wallet, ADD_FIFTH, force)
 
 
 @pytest.mark.parametrize("responses", [(NO_QUORUM,), (None, "FORBIDDEN", "NOT_FOUND", NO_QUORUM)])
@@ -233,7 +233,7 @@ async def test_check_waits_for_starting_node_and_outlasts_failed_retry(monkeypat
             raise WalletError("no response")
         return survey
 
-    monkeypatch.setattr(validator_survey, "fetch_validator_survey", fetch_next_survey)
+    monkeypatch.setattr(quorum_check, "fetch_validator_survey", fetch_next_survey)
     monkeypatch.setattr(quorum_check, "RETRY_INTERVAL_S", 0)
     await check()
     assert "has 4 ready" in capsys.readouterr().err
