@@ -2,10 +2,9 @@
 incoming payments.
 """
 
-import asyncio
 import errno
 import sys
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from functools import partial
 from pathlib import Path
@@ -17,26 +16,19 @@ import typer
 from tallystick.cli.wallet_support.instruction_output import format_leg
 from tallystick.cli.wallet_support.options import AccountArgument, Force, Holder, Json
 from tallystick.cli.wallet_support.output import show_json, show_result, show_table
-from tallystick.common.atomic_files import write_output
-from tallystick.network.proofs.statement_file import ProvenStatement, statement_to_bytes
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.display_text import escape_controls, format_timestamp
-from tallystick.wallet.core.marker_transactions import parse_rejection_code
-from tallystick.wallet.errors import NotAccepted, NotFound
 from tallystick.wallet.history.entries import OPEN_STATUSES, Entry, Statement
+from tallystick.wallet.history.marker_filter import get_gateway_reason, read_payment_entries
 from tallystick.wallet.history.pending_events import PendingEvent
+from tallystick.wallet.statement_export import save_proven_statement
 
 Asset = Annotated[
     str | None, typer.Option("--asset", help="Asset code, such as USD. Defaults to all assets.")
 ]
-PROOF_POLL_S = 2.0
-"""Polling interval while waiting for the books service to generate proofs."""
 LAG_WARNING_S = 10
 """Lag of the books service above which a warning is printed. Normal lag is at most one second."""
-
-PAGE_ENTRIES = 200
-"""Number of entries requested at a time to replace the markers that were left out."""
 
 TOTAL_COLUMNS = ("asset", "opening", "came_in", "went_out", "closing", "payments")
 
@@ -96,7 +88,7 @@ def history(
         if json:
             entries = await read_page(limit=limit)
         else:
-            entries = await _read_payment_entries(
+            entries = await read_payment_entries(
                 read_page, limit, keeps_rejections=payment_id is not None
             )
         _warn_if_lagging(wallet)
@@ -159,7 +151,7 @@ def statement(
             _warn_if_lagging(wallet)
             return account_statement
         if proven:
-            return await _save_proven_statement(wallet, period, out)
+            return await save_proven_statement(wallet, period, out, _announce_proof_generation)
         query = {"period": period, "asset": asset, "decimal": decimal}
         return await wallet.books.save(wallet.account, query, out)
 
@@ -179,37 +171,6 @@ def statement(
         show_table(columns, [tuple(row.values()) for row in totals])
 
 
-async def _read_payment_entries(
-    read_page: Callable[..., Awaitable[list[Entry]]], limit: int, keeps_rejections: bool
-) -> list[Entry]:
-    """Return the newest `limit` entries that are not markers.
-
-    With `keeps_rejections`, include the markers that record a payment's rejection by the gateway.
-    """
-    page = await read_page(limit=limit)
-    entries = []
-    is_page_full = len(page) >= limit
-    while True:
-        entries += [
-            entry
-            for entry in page
-            if not entry.is_marker or (keeps_rejections and _get_gateway_reason(entry))
-        ]
-        if len(entries) >= limit or not is_page_full:
-            break
-        page = await read_page(limit=PAGE_ENTRIES, before=page[-1].place)
-        is_page_full = len(page) >= PAGE_ENTRIES
-    last_position = entries[limit - 1].place if len(entries) > limit else None
-    remaining_legs = [entry for entry in entries[limit:] if entry.place == last_position]
-    return entries[:limit] + remaining_legs
-
-
-def _get_gateway_reason(entry: Entry) -> str | None:
-    """Return the ISO 20022 reason code if the entry records a rejection by the gateway."""
-    has_id = entry.is_marker and entry.reason == "SAME_ACCOUNT"
-    return parse_rejection_code(entry.id, entry.request) if has_id else None
-
-
 def _warn_if_lagging(wallet: Wallet) -> None:
     """Warn on standard error that recent payments may be missing if the books service (the indexer)
     is behind the ledger.
@@ -225,49 +186,12 @@ def _warn_if_lagging(wallet: Wallet) -> None:
         )
 
 
-async def _save_proven_statement(wallet: Wallet, period: str, out: Path) -> int:
-    """Save a statement with its proofs and return the size in bytes.
-
-    If the proofs do not exist and cannot be generated, ask the books service to store proofs from
-    now on and raise `NotFound`.
-    """
-    try:
-        content = statement_to_bytes(await wallet.proven_statement(period))
-    except NotFound:
-        try:
-            await wallet.enable_statement_proofs(period=period)
-        except NotAccepted as error:
-            await wallet.enable_statement_proofs()
-            hint = (
-                "The books service will now store proofs twice a day. Try again after the "
-                "period has ended."
-            )
-            if wallet.network.confidential and wallet.network.book_shards:
-                hint += " Feed books can prove only periods that begin after the first proof."
-            raise NotFound(f"There are no proofs yet: {error.detail}", hint=hint) from None
-        content = statement_to_bytes(await _wait_for_proven_statement(wallet, period))
-    write_output(out, content, replace=True)
-    return len(content)
-
-
-async def _wait_for_proven_statement(wallet: Wallet, period: str) -> ProvenStatement:
-    """Wait until the books service has generated the proofs for an account statement, and return
-    the statement.
-
-    This can take a while, because the service re-executes the period's blocks.
-    """
+def _announce_proof_generation() -> None:
     typer.echo(
         "the books service is generating proofs for this period; it will continue if you press "
         "Ctrl-C",
         err=True,
     )
-    while True:
-        await asyncio.sleep(PROOF_POLL_S)
-        try:
-            return await wallet.proven_statement(period)
-        except NotFound:
-            # This raises if the proofs cannot be generated.
-            await wallet.enable_statement_proofs(period=period)
 
 
 def _print_history(entries: Sequence[Entry]) -> None:
@@ -283,7 +207,7 @@ def _print_history(entries: Sequence[Entry]) -> None:
 def _format_history_row(entry: Entry) -> tuple[object, ...]:
     time = format_timestamp(entry.time_ms)[:16]
     if entry.is_marker:
-        return time, "", "", "", "", f"rejected by the gateway {_get_gateway_reason(entry)}"
+        return time, "", "", "", "", f"rejected by the gateway {get_gateway_reason(entry)}"
     amount = entry.moved if entry.moved or entry.status == "settled" else f"({entry.amount})"
     return (
         time,

@@ -35,6 +35,7 @@ from tallystick.services.personal_data.record_kinds import DataSubject
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tallystick.wallet.history.entries import Entry, line_to_entry
 from tallystick.wallet.history.line_decoder import decode_line
+from tallystick.wallet.history.marker_filter import read_payment_entries
 from tests.books.dialects import DATABASES
 from tests.books.gateway_day import (
     BANK_TRANSFER,
@@ -268,9 +269,9 @@ async def test_account_history_skips_markers_and_shows_uetrs(harness, ledger, ca
         places = [entry.place for entry in entries]
         return entries[0 if before is None else places.index(before) + 1 :][:limit]
 
-    newest = await history_command._read_payment_entries(read_page, 3, keeps_rejections=False)
+    newest = await read_payment_entries(read_page, 3, keeps_rejections=False)
     assert [entry.id for entry in newest] == [QUEUED.id, SECOND_ATTEMPT.id, RECEIVED.id]
-    by_id = await history_command._read_payment_entries(read_page, 20, keeps_rejections=True)
+    by_id = await read_payment_entries(read_page, 20, keeps_rejections=True)
     history_command._print_history(by_id)
     table = capsys.readouterr().out
     assert f"UETR {BANK_TRANSFER.uetr[:8]}…" in table
