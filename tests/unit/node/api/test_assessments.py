@@ -184,11 +184,7 @@ async def test_network_screening_rule_queries_network_service(
     level: int, is_configured: bool, attesters: list[int], missing: int, monkeypatch
 ) -> None:
     monkeypatch.setattr(assessment_queue, "CONNECT_GRACE_S", 0)
-    harness, node, app = ControlsNetwork(), FakeNode(), web.Application()
-    for number in range(6, level + 1):
-        harness.submit_and_wait(
-            harness.build_upgrade(level=number, valid_for_ms=harness.valid_for_ms)
-        )
+    harness, node, app = ControlsNetwork(level), FakeNode(), web.Application()
     harness.set_policy(roles=(NewRole("attester", harness.root(BANK), 0, ZERO),))
     rules = (LimitSet("USD", 2, NO_ACCOUNT, (SCREENING,), ZERO),)
     fields = NO_CHANGE | {"roles": (NewRole("screening", harness.root(SHOP), 0, ZERO),)}

@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 from prometheus_client import CollectorRegistry
 
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.governance_records import ROLE, role_key, setting_digest
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
@@ -24,10 +25,8 @@ from tests.unit.node.core.review_network import BANK
 class ScreenedNetwork(ControlsNetwork):
     """Validator 1 with its API's submitter, and a service that finds no hit."""
 
-    def __init__(self, level):
-        super().__init__()
-        for number in range(6, level + 1):
-            self.submit_and_wait(self.build_upgrade(level=number, valid_for_ms=self.valid_for_ms))
+    def __init__(self, level=NEWEST):
+        super().__init__(level)
         self.set_policy(roles=(NewRole("attester", self.root(BANK), 0, ZERO),))
         self.set_scorer(NO_ACCOUNT)
         self.set_rows(SCREENING)
@@ -80,7 +79,7 @@ class ScreenedNetwork(ControlsNetwork):
 
 @pytest.fixture(scope="module")
 def shared_network():
-    return ScreenedNetwork(level=8)
+    return ScreenedNetwork()
 
 
 @pytest.fixture

@@ -28,9 +28,6 @@ AMOUNT = 700
 @pytest.fixture
 def api(monkeypatch: pytest.MonkeyPatch) -> ApiCaller:
     api = ApiCaller()
-    api.harness.submit_and_wait(
-        api.harness.build_upgrade(level=6, valid_for_ms=api.harness.valid_for_ms)
-    )
     monkeypatch.setattr("tallystick.network.proofs.trust.verify_vote", api.harness.keys.verify)
     return api
 

@@ -1,7 +1,8 @@
-"""A test network at protocol level 5, with helpers for controls and instructions."""
+"""A test network with helpers for controls and instructions."""
 
 from typing import Any
 
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.control_records import (
     CONTROLS_RECORD,
     controls_key,
@@ -28,12 +29,10 @@ SHOP = 2
 
 
 class ControlsNetwork(ReviewNetwork):
-    """A `ReviewNetwork` network upgraded to protocol level 5."""
+    """A `ReviewNetwork` in which ids become reusable after a few minutes."""
 
-    def __init__(self) -> None:
-        super().__init__(parameters=SHORT)
-        for level in (4, 5):
-            self.submit_and_wait(self.build_upgrade(level=level, valid_for_ms=self.valid_for_ms))
+    def __init__(self, level: int = NEWEST) -> None:
+        super().__init__(parameters=SHORT, level=level)
 
     @property
     def reader(self) -> LedgerReader:

@@ -1,10 +1,9 @@
-"""A test network at protocol level 3 in which a customer's payments above the limit are held for
-review by the bank.
-"""
+"""A test network in which a customer's payments above the limit are held for review by the bank."""
 
 from msgspec.structs import replace
 
 from tallystick.contracts.aml.rules.per_payment import R02
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.receipts import OUTCOME, Outcome
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.genesis import Parameters
@@ -33,15 +32,17 @@ BANK = 1
 
 
 class ReviewNetwork(UpgradeCluster):
-    """A `UpgradeCluster` network upgraded to protocol level 3, with manual review of customer
-    payments.
+    """A network with manual review of customer payments.
+
+    It is set up at protocol level 3, which introduced reviews, and then upgraded to `level`.
     """
 
-    def __init__(self, engine: str = "pbft", parameters: Parameters = BUSY) -> None:
+    def __init__(
+        self, engine: str = "pbft", parameters: Parameters = BUSY, level: int = NEWEST
+    ) -> None:
         super().__init__(engine=engine, parameters=parameters)
         self.valid_for_ms = min(30_000, parameters.max_validity_ms // 2)
-        for level in (2, 3):
-            self.submit_and_wait(self.build_upgrade(level=level, valid_for_ms=self.valid_for_ms))
+        self.upgrade_to(3)
         review_limits = (NewLimit(R02, "USD", 2, 10**9, 0, ZERO),)
         score_roles = (NewRole("score", self.root(2), 0, ZERO),)
         self.ordered(0, Change, 0, limits=review_limits, tiers=(), assets=(), roles=score_roles)
@@ -56,6 +57,12 @@ class ReviewNetwork(UpgradeCluster):
         )
         self.customer = AccountId(opened.opened)
         self.ordered(0, Issue, 0, creditor=self.customer, asset="USD", amount_minor=9 * CAP_MINOR)
+        self.upgrade_to(level)
+
+    def upgrade_to(self, level: int) -> None:
+        for number in range(self.level(0) + 1, level + 1):
+            self.submit_and_wait(self.build_upgrade(level=number, valid_for_ms=self.valid_for_ms))
+        assert self.level(0) == level
 
     def submit_and_wait(self, raw: bytes) -> Answer:
         """Submit a transaction and wait until it is ordered."""

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from tallystick.contracts import id_reservation_ms
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.receipts import Outcome, Status
 from tallystick.network.proofs.state_records import parse_record_name
 from tallystick.network.wire.errors import Refused
@@ -159,9 +160,12 @@ def test_final_outcome_index_is_pruned_and_restored_with_blocks(tmp_path: Path) 
     ) == EXPECTED_STATUSES | {"waits": Status.EXPIRED}
 
 
+@pytest.mark.parametrize("level", [3, NEWEST])
 @pytest.mark.parametrize("has_bytes", [True, False], ids=["whole block", "outline"])
-def test_held_payment_does_not_delay_pruning_after_outage(tmp_path: Path, has_bytes: bool) -> None:
-    cluster = ReviewNetwork(parameters=SHORT)
+def test_held_payment_does_not_delay_pruning_after_outage(
+    tmp_path: Path, has_bytes: bool, level: int
+) -> None:
+    cluster = ReviewNetwork(parameters=SHORT, level=level)
     held, ledger, archive = cluster.waits(), cluster.get_replica(0).ledger, Archive(tmp_path)
     store, synced_rows = MemoryStore(), dict[bytes, bytes]()
 
@@ -184,20 +188,21 @@ def test_held_payment_does_not_delay_pruning_after_outage(tmp_path: Path, has_by
     while ledger.time_ms < resume_ms:
         cluster.advance_time(100)
     reader = sync_and_prune()
-    record = reader.pending(held.account, held.id)
-    assert (record.digest, body_id(record.instruction)) == (held.digest, held.body_id)
-    assert reader.locate(held.account, held.id) is None
-    bank = reader.account(held.account).participant
-    assert (
-        reader.prove_record(parse_record_name(f"waiting/{bank}/{held.digest.hex()}")).value
-        is not None
-    )
+    if level == 3:  # at the newest level, the first block after the outage ends the payment
+        record = reader.pending(held.account, held.id)
+        assert (record.digest, body_id(record.instruction)) == (held.digest, held.body_id)
+        assert reader.locate(held.account, held.id) is None
+        bank = reader.account(held.account).participant
+        assert (
+            reader.prove_record(parse_record_name(f"waiting/{bank}/{held.digest.hex()}")).value
+            is not None
+        )
     assert schema.CARRIED in BACKED_UP
 
     cluster.advance_time(5_000)
     reader = sync_and_prune()
     location = reader.locate(held.account, held.id)
-    if has_bytes:
+    if has_bytes or level > 3:
         receipt = reader.receipt(location.height, location.index)
         assert receipt.outcome.status == Status.EXPIRED
         assert body_id(receipt.transaction) == held.body_id

@@ -52,7 +52,7 @@ class InstructionScenario(NamedTuple):
 @pytest.fixture(scope="module")
 def scenario() -> InstructionScenario:
     cluster = ControlsNetwork()
-    cluster.waits()  # held at level 5, so its window entry is not flagged
+    cluster.waits()  # held at level 5 or later, so its window entry is not flagged
     raw = cluster.authorization()
     open_outcome, captured_outcome = cluster.outcome(cluster.authorization()), cluster.outcome(raw)
     cluster.advance_time(100_000)
@@ -149,7 +149,7 @@ def test_verify_reports_modified_copy_of_completed_instruction(
 
 
 def test_block_below_level_4_keeps_old_format() -> None:
-    cluster = ReviewNetwork()
+    cluster = ReviewNetwork(level=3)
     record = cluster.get_replica(0).ledger.block(
         cluster.decide_payment(cluster.waits().digest).height
     )
