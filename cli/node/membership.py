@@ -72,16 +72,16 @@ def rotate_keys(config: Config, *, force: ForceChange = False, sender: Sending) 
 
     settings = load_node_settings(config)
 
-    def open_for(wallet: Wallet) -> AbstractContextManager[KeyRotation]:
+    def open_key_rotation(wallet: Wallet) -> AbstractContextManager[KeyRotation]:
         check_change = partial(check_quorum, wallet, force=force)
         return open_rotation(settings, wallet, sender.id, sender.timeout_s, check_change)
 
     async def is_on_ledger(wallet: Wallet) -> bool:
-        with open_for(wallet) as rotation:
+        with open_key_rotation(wallet) as rotation:
             return await rotation.is_on_ledger()
 
     async def rotate(wallet: Wallet) -> Outcome:
-        with open_for(wallet) as rotation:
+        with open_key_rotation(wallet) as rotation:
             result = await rotation.run()
         if not isinstance(result, RotatedKeys):
             return result

@@ -172,9 +172,11 @@ async def fund_accounts(sandbox: Sandbox) -> None:
     ) as issuer:
         for bank, asset in (own, "EUR"), (other, "EUR"), (other, "USD"):
             account = _read_role_account(bank, SETTLEMENT_ACCOUNT)
-            _require_settled(await issuer.issue(account, BANK_BALANCE, asset, timeout_s=STEP_S_MAX))
+            _require_settlement(
+                await issuer.issue(account, BANK_BALANCE, asset, timeout_s=STEP_S_MAX)
+            )
         for account, asset in product(customers.values(), founding.ASSETS):
-            _require_settled(
+            _require_settlement(
                 await issuer.issue(account, CUSTOMER_BALANCE, asset, timeout_s=STEP_S_MAX)
             )
     for bank in own, other:
@@ -192,7 +194,9 @@ async def _open_account(bank: SandboxBank, login: str) -> str:
     async with Wallet(
         bank.folder, signer, opener, read_token(bank.locate_token(ACCOUNT_OPENER))
     ) as wallet:
-        outcome = _require_settled(await wallet.open_account([key], tier=1, timeout_s=STEP_S_MAX))
+        outcome = _require_settlement(
+            await wallet.open_account([key], tier=1, timeout_s=STEP_S_MAX)
+        )
     account = require_present(outcome.opened, "no account was opened").hex()
     scopes = Scope.SUBMIT, Scope.READ_ACCOUNTS
     issued = issue_access_token(bank.folder, login, scopes, bank.name, TOKEN_DAYS, [account])
@@ -214,7 +218,7 @@ def _read_role_account(bank: SandboxBank, role: str) -> str:
     return read_opened_accounts(BankFolder(bank.folder).fraud_config)[role]
 
 
-def _require_settled(outcome: Outcome) -> Settled:
+def _require_settlement(outcome: Outcome) -> Settled:
     if not isinstance(outcome, Settled):
         raise OperationalError(f"a transaction that sets up the sandbox did not settle: {outcome}")
     return outcome
