@@ -407,7 +407,10 @@ class GatewayModel:
             lookup, holder = Observer(self.scenario, world).look_up(id_), world.find_holder(id_)
             status = comparison.find_inquiry_status(row.answer, lookup)
             if holder and holder.answer and lookup == Remembered(False, ""):
-                status = holder.answer
+                # After AM05, the operator resolves the holder as not paid.
+                status = (
+                    comparison.find_inquiry_status(holder.answer, lookup, False) or holder.answer
+                )
             if isinstance(lookup, MarkerUse):
                 status = comparison.get_id_status(lookup)
             if status and status.is_final and status.reason != "AM05":

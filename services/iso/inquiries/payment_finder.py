@@ -205,6 +205,6 @@ class PaymentFinder:
         verdict = verdict or await self.current_status(row)
         if defers_to_id(verdict):  # it may have taken the key of a lost message
             lookup = (await self.reads.ledger_ids.get_many([row.key]))[row.key]
-            if status := find_inquiry_status(verdict, lookup):
+            if status := find_inquiry_status(verdict, lookup, row.is_resolved_as_paid):
                 return FoundPayment(row.key, status, None)
         return FoundPayment(row.key, verdict, row)

@@ -223,10 +223,15 @@ def defers_to_id(verdict: Verdict) -> bool:
     return verdict.reason == DUPLICATE_UETR
 
 
-def find_inquiry_status(verdict: Verdict, lookup: Lookup) -> Verdict | None:
+def find_inquiry_status(
+    verdict: Verdict, lookup: Lookup, is_resolved_as_paid: bool | None = None
+) -> Verdict | None:
     """Return the answer to a status request for an id, if it is not its stored message's status."""
     if defers_to_id(verdict) and not isinstance(lookup, Unused | MarkerUse):
-        return _find_settled_status(lookup) or get_id_status(lookup)
+        evidence = Evidence(
+            lookup, is_own_transaction=True, is_resolved_as_paid=is_resolved_as_paid
+        )
+        return _find_settled_status(lookup) or compare_message(evidence).verdict
     return None
 
 
