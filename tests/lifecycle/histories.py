@@ -202,7 +202,7 @@ HISTORIES = (
     History(
         "held and expired",
         # Long enough to be ordered on a busy machine. It passes while the other rows are played.
-        Order((800_08,), may_wait=True, valid_for_s=12),
+        Order((800_08,), may_wait=True, valid_for_s=30),
         actions=("expire",),
         payer=(held_step(800_08), Step("expired", "NOBODY_DECIDED", 800_08, moved=800_08)),
     ),

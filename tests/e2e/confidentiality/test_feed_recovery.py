@@ -15,10 +15,13 @@ from tests.e2e.commands import run_documented_command
 from tests.networks import run_network
 from tests.replication import allow_lag
 from tests.security.raw_client import RawHttpsClient
+from tests.virtual_clock import LIFETIME_S, RETENTION_S, WINDOW_S, VirtualClock
 
 pytestmark = pytest.mark.timeout(900)
 
-PARAMETERS = Parameters(max_validity_ms=15_000, window_ms=1_000, checkpoint_ms=2_000)
+PARAMETERS = Parameters(
+    max_validity_ms=LIFETIME_S * 1_000, window_ms=WINDOW_S * 1_000, checkpoint_ms=2_000
+)
 CONFIG = "--config bank-books/bank-b/books.toml"
 
 
@@ -37,7 +40,7 @@ def prune_past(network: RunningNetwork, height: int, *operators: str) -> None:
 
 
 def test_restored_books_catch_up_or_continue_from_a_signed_base_state(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, clock: VirtualClock
 ) -> None:
     with run_network(tmp_path / "net", parameters=PARAMETERS, operators=4) as network:
         monkeypatch.chdir(network.folder)
@@ -79,6 +82,7 @@ def test_restored_books_catch_up_or_continue_from_a_signed_base_state(
             run_documented_command(f"tallystick books restore {backup['backup']} {CONFIG} --yes")
             network.start_books("bank-b")
 
+        clock.advance(RETENTION_S)
         prune_past(network, payment.height, "operator-d", "operator-a")  # the first two asked
         restore_backup()
         wait_until(lambda: list_amounts() == ["125", "250"], "the books did not catch up")

@@ -38,13 +38,14 @@ from tests.networks import run_network
 from tests.unit.network.iso20022.samples import account_xml as account_element
 from tests.unit.network.iso20022.samples import sample_document
 from tests.unit.services.iso.statements import StatementPage, parse_page
+from tests.virtual_clock import VirtualClock
 
 RECALL = "camt.056.001.08"
 REVIEWER = LocalSigner.generate()
 
 
 @pytest.fixture(scope="module")
-def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+def net(tmp_path_factory: pytest.TempPathFactory, clock: VirtualClock) -> Iterator[RunningNetwork]:
     """A network on which bank-a has no euros between tests."""
     folder = tmp_path_factory.mktemp("netting") / "network"
     parameters = Parameters(window_ms=1_000, idle_block_ms=500)
@@ -193,7 +194,7 @@ def fetch_usd_statement(gateway: LocalGateway, day: date) -> StatementPage:
     return read_usd_pages()[0]
 
 
-def test_only_settled_payments_are_delivered_and_statements_balance(net, hubs):
+def test_only_settled_payments_are_delivered_and_statements_balance(net, hubs, clock):
     gateway_b, gateway_c = hubs
     net.fund(net.account("bank-b"), "1.00", "USD")
     netted, unsettled = (
@@ -212,12 +213,13 @@ def test_only_settled_payments_are_delivered_and_statements_balance(net, hubs):
         lambda: (delivered_uetrs(gateway_b), delivered_uetrs(gateway_c)) == ([offsetting], [netted])
     )
     with net.blocking_wallet("central-bank") as issuer:
-        today, close_ms = datetime.now(UTC).date(), unix_ms() + 4_000
+        today, close_ms = datetime.now(UTC).date(), unix_ms() + 45_000
         day = BusinessDay(date_to_number(today), close_ms - 3_600_000, *[close_ms] * 3)
         # Without a following day, the calendar would run out and the date would last to midnight.
         tomorrow = date_to_number(today + timedelta(days=1))
         following = BusinessDay(tomorrow, close_ms + 3_600_000, *[close_ms + 86_400_000] * 3)
         assert issuer.set_calendar(issuer.plan_calendar("USD", [day, following]))
+        clock.advance_to(close_ms)
         wait_until(lambda: issuer.calendar("USD").phase.value == "closed")
     for gateway in hubs:
         # Once a gateway reports this credit of the next date, its books have passed the close.
