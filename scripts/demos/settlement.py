@@ -30,6 +30,14 @@ KILL_AT, RESTART_AT = 0.35, 0.65
 """The fractions of the day's payments after which the leader is killed and restarted."""
 
 
+def select_quick_rows(rows: list[Row]) -> list[Row]:
+    """Return the funding and payments of every fourth payer. No outcome depends on other payers."""
+    payers = set(sorted({row.payer for row in rows} - {CENTRAL_BANK})[::4])
+    return [
+        row for row in rows if (row.receiver if row.payer == CENTRAL_BANK else row.payer) in payers
+    ]
+
+
 class SettlementDemo(Demo):
     """The default demo, whose network the README's example uses."""
 
@@ -65,6 +73,8 @@ class SettlementDemo(Demo):
 
     async def run_day(self) -> None:
         rows = list(read_rows(DAY_FILE))
+        if self.options.quick:
+            rows = select_quick_rows(rows)
         issuances = [row for row in rows if row.payer == CENTRAL_BANK]
         payments = [row for row in rows if row.payer != CENTRAL_BANK]
         async with aclosing(BankWallets(self.network)) as self.wallets:

@@ -106,6 +106,8 @@ def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path:
         ending = result.stdout.partition("What happened")[2]
         assert f"settled {summary['settled']:,} payments" in ending
         assert "Try next" in ending
+        reasons = {"CAP_PER_PAYMENT", "ID_TAKEN", "INSUFFICIENT_FUNDS", "ROLLING_TOTAL"}
+        assert set(summary["rejected"]) == reasons
     if name == "iso":
         assert summary["views"]["deal, bank-b to bank-c"] == ["bank-b", "bank-c", "regulator"]
         assert summary["views"]["netted, bank-c to bank-a"] == ["bank-a", "bank-c", "regulator"]
