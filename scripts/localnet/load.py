@@ -31,8 +31,10 @@ shorter pause keeps two cores busy and starves restarted services while they cat
 class BackgroundLoad:
     """Context manager that sends payments from every bank until the `with` block exits."""
 
-    def __init__(self, network: LocalNetwork, probe_pause_s: float = PROBE_PAUSE_S) -> None:
-        self.town = PaymentClients(network, pause_s=PAUSE_S, probe_pause_s=probe_pause_s)
+    def __init__(
+        self, network: LocalNetwork, probe_pause_s: float = PROBE_PAUSE_S, pause_s: float = PAUSE_S
+    ) -> None:
+        self.town = PaymentClients(network, pause_s=pause_s, probe_pause_s=probe_pause_s)
         self.settled = 0
         """The number of accepted payments that were confirmed as settled."""
         self._loop = asyncio.new_event_loop()

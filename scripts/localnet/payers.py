@@ -38,9 +38,9 @@ class PaymentClients:
     highest block.
     """
     submitted: int = 0
-    pause_s: float = 0.02
-    """The pause between one bank's batches."""
-    probe_pause_s: float = 0.01
+    pause_s: float = 0.5
+    """The pause between one bank's batches. A much shorter one keeps two cores busy."""
+    probe_pause_s: float = 0.5
     """The pause between one bank's single payments, which is the resolution of `settled_at`."""
 
     def __post_init__(self) -> None:
@@ -87,7 +87,7 @@ class PaymentClients:
                     reply = await client.submit(raw_bodies, ACCEPTED, 5_000)
                 except Exception:  # noqa: BLE001  # whatever it is, the node did not answer
                     # The node is down. The batch's status is unknown, so it is not recorded.
-                    await asyncio.sleep(0.05)  # paces the load
+                    await asyncio.sleep(self.pause_s)  # paces the load
                     continue
                 for raw, row in zip(raw_bodies, reply.rows, strict=False):
                     if row.state >= ACCEPTED:
@@ -103,7 +103,7 @@ class PaymentClients:
                 try:
                     reply = await client.submit([self.payment(bank)], FINAL, 10_000)
                 except Exception:  # noqa: BLE001  # whatever it is, the node did not answer
-                    await asyncio.sleep(0.02)  # paces the load
+                    await asyncio.sleep(self.probe_pause_s)  # paces the load
                     continue
                 highest_height = self.settled_at[-1][1] if self.settled_at else 0
                 if (

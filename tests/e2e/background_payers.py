@@ -9,6 +9,7 @@ from localnet.waiting import wait_until_async
 
 NEW_BLOCKS = 10
 """More blocks than can be in flight when a fault begins."""
+BURST_PAYMENTS, BURST_PAUSE_S = 120, 0.02
 
 
 class BackgroundPayers:
@@ -39,6 +40,15 @@ async def assert_settles(workload: PaymentClients, reachable: Sequence[str]) -> 
         lambda: workload.settled_at and workload.settled_at[-1][1] >= goal,
         "the network does not settle",
     )
+
+
+async def kill_under_load(workload: PaymentClients, name: str) -> None:
+    """Kill a node during a burst of payments, so that some are accepted but not yet final."""
+    goal = len(workload.accepted) + BURST_PAYMENTS
+    usual_pause_s, workload.pause_s = workload.pause_s, BURST_PAUSE_S
+    await wait_until_async(lambda: len(workload.accepted) >= goal, "no payment is accepted")
+    await asyncio.to_thread(workload.network.kill, name)
+    workload.pause_s = usual_pause_s
 
 
 def max_height(network: LocalNetwork, names: Sequence[str]) -> int:

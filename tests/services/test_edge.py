@@ -99,6 +99,7 @@ async def test_node_kills_under_load_lose_no_payment(
         async def pay_until_stopped() -> None:
             while not stop.is_set():
                 outcomes.append(await payer.pay(payee.account, "0.01", "USD"))
+                await asyncio.sleep(0.2)  # paces the load
 
         payers = [asyncio.create_task(pay_until_stopped()) for _ in range(PAYERS)]
         leader = await asyncio.to_thread(network.find_leader)

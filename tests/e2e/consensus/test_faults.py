@@ -30,6 +30,8 @@ from tests.selection import mark_long_after
 pytestmark = [pytest.mark.allow_lag, pytest.mark.real_timeouts]
 
 ENGINES = ["pbft", "raft"]
+FREE_BYTES = 128 * 1024
+"""The space that a node fills by itself, which takes several blocks."""
 
 
 def members_except(network: LocalNetwork, excluded: str) -> list[str]:
@@ -220,6 +222,8 @@ async def test_node_halts_on_full_disk_and_recovers_after_resize(
         await workload.open()
         others = [bank for bank in workload.banks if bank != victim]
         process = network.running[victim].process
+        filler_bytes = max(0, shutil.disk_usage(small_disk).free - FREE_BYTES)
+        (small_disk / "filler").write_bytes(bytes(filler_bytes))
         async with BackgroundPayers(workload, others):
             await wait_until_async(lambda: process.poll() is not None)
             assert process.poll() == 70, "a full disk must halt its node"

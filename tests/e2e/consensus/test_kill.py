@@ -11,6 +11,7 @@ from localnet.bulk_client import NodeClient, submit_until_final
 from localnet.network import LocalNetwork
 from localnet.payers import PaymentClients
 from localnet.waiting import wait_until_async
+from tests.e2e.background_payers import kill_under_load
 
 PAYMENTS = 400
 """The minimum number of accepted payments, sent in batches of ten."""
@@ -32,8 +33,8 @@ async def test_sigkill_under_load_loses_no_accepted_payment(
     rng = random.Random(5)
     leader = network.find_leader()
     for victim in [leader, *(name for name in network.members if name != leader)]:
-        await asyncio.sleep(0.5 + rng.random())  # crash at a random moment
-        await asyncio.to_thread(network.kill, victim)
+        await asyncio.sleep(rng.random())  # crash at a random moment
+        await kill_under_load(workload, victim)
         await asyncio.sleep(1.5)  # the length of the outage
         await asyncio.to_thread(network.start, victim)
         await asyncio.to_thread(network.wait_ready, victim)

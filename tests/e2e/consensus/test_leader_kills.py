@@ -14,12 +14,13 @@ import pytest
 
 from localnet.network import LocalNetwork
 from localnet.payers import PaymentClients
-from localnet.waiting import wait_until_async
+from localnet.waiting import TIMEOUT_S, wait_until_async
+from tests.e2e.background_payers import kill_under_load
 from tests.selection import mark_long_after
 
 DOWN_S = 1.2
 """How long a killed node stays down."""
-GAP_MS_MAX = 10_000
+GAP_MS_MAX = 1_000 * TIMEOUT_S
 """A longer gap means that the network did not recover by itself."""
 
 
@@ -44,7 +45,7 @@ async def test_repeated_leader_kills_lose_no_accepted_payment(
             )
         ]
         await wait_for_settlement(workload)  # a gap is measured between two settlements
-        kill_times = await kill_leaders(network, kills)
+        kill_times = await kill_leaders(workload, kills)
         await wait_for_settlement(workload)
         stop.set()
         await asyncio.gather(*payers)
@@ -67,16 +68,17 @@ async def wait_for_settlement(workload: PaymentClients) -> None:
     await wait_until_async(lambda: len(workload.settled_at) > count, "nothing settles")
 
 
-async def kill_leaders(network: LocalNetwork, kills: int) -> list[float]:
+async def kill_leaders(workload: PaymentClients, kills: int) -> list[float]:
     """Kill the leader repeatedly, restarting each before the next kill, and return the kill
     times.
     """
+    network = workload.network
     rng, kill_times = random.Random(20), []
     for _ in range(kills):
         await asyncio.sleep(0.3 + rng.random() / 2)  # crash at a random moment
         leader = await asyncio.to_thread(network.find_leader)
+        await kill_under_load(workload, leader)
         kill_times.append(time.monotonic())
-        await asyncio.to_thread(network.kill, leader)
         await asyncio.sleep(DOWN_S)  # the length of the outage
         await asyncio.to_thread(network.start, leader)
         await asyncio.to_thread(network.wait_ready, leader)

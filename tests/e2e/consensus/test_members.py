@@ -16,7 +16,7 @@ from localnet.bulk_client import load_root_wallet
 from localnet.network import LocalNetwork, find_free_ports, tallystick_command
 from localnet.payers import PaymentClients
 from localnet.waiting import TIMEOUT_S, wait_until
-from tests.e2e.background_payers import BackgroundPayers, assert_settles
+from tests.e2e.background_payers import BackgroundPayers, assert_settles, kill_under_load
 from tests.e2e.ledger.id_lookups import assert_id_is_remembered
 
 OTHER_BANKS = ["bank-a", "bank-c", "bank-d"]
@@ -124,8 +124,7 @@ async def test_spare_node_replaces_lost_validator_under_load(engine: str, tmp_pa
         async with load_root_wallet(network, "central-bank") as wallet:
             used_id = (await wallet.issue(wallet.account, "1.00", "USD")).reference.id
         async with BackgroundPayers(workload):
-            await asyncio.sleep(0.5)
-            await asyncio.to_thread(network.kill, LOST_NODE)
+            await kill_under_load(workload, LOST_NODE)
             await asyncio.to_thread(activate_spare, network, descriptor)
             await asyncio.to_thread(wait_for_epoch, network, 1, OTHER_BANKS)
             update_client_endpoint(network, descriptor, api_port)

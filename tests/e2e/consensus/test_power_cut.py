@@ -13,7 +13,7 @@ from tests.unit.node.storage.power import append_torn_write
 async def test_power_cut_of_all_nodes_loses_no_accepted_payment(
     network: LocalNetwork,
 ) -> None:
-    workload = PaymentClients(network)
+    workload = PaymentClients(network, pause_s=0.02)  # payments are in flight at the cut
     await workload.open()
     stop = asyncio.Event()
     payers = [

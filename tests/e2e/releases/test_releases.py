@@ -33,7 +33,6 @@ FIRST_GROUP, LAST_GROUP = ("bank-a", "bank-b"), ("bank-c", "bank-d")
 """The validators, in upgrade order."""
 EXIT_HALTED = 70
 """The exit code of a node that has halted and needs an operator."""
-"""Six processes start simultaneously, possibly on a busy machine."""
 STARTED_MESSAGE = " runs; clients at "
 """A node prints this once it handles signals. The previous release can be ready before that."""
 
@@ -275,7 +274,7 @@ class UpgradeScenario:
 def test_rolling_upgrade_keeps_settling_payments(
     network: MixedNetwork, earlier_python: str
 ) -> None:
-    with BackgroundLoad(network) as load:
+    with BackgroundLoad(network, probe_pause_s=1.0, pause_s=2.0) as load:
         scenario = UpgradeScenario(network, earlier_python, load)
         scenario.fund()
         scenario.join_observer(OBSERVER, CURRENT_PYTHON)  # from validators on the previous release

@@ -15,6 +15,7 @@ from web3 import Web3
 from web3.exceptions import Web3Exception
 
 import tallystick.web3
+from localnet.waiting import wait_until
 from tallystick.network.ethereum.erc20 import AssetRegistry
 from tallystick.network.ethereum.errors import REFUSED, REVERTED
 from tallystick.network.ethereum.methods import MethodDispatcher
@@ -249,8 +250,7 @@ def test_filter_rejects_repeated_events_and_skipped_blocks(
     filter_ = app.ask("eth_newFilter", {"address": app.usd})
     malicious_books.tamper = leave_unchanged
     receipt = app.pay(33)
-    while not (events := app.ask("eth_getFilterChanges", filter_)):
-        pass
+    events = wait_until(lambda: app.ask("eth_getFilterChanges", filter_))
     assert [int(event["data"], 16) for event in events] == [33]
     for forged in (
         {"height": hex(receipt["blockNumber"] + 10**6), "found": []},
@@ -266,8 +266,7 @@ def test_filter_rejects_repeated_events_and_skipped_blocks(
     assert app.ask("eth_blockNumber") is None
     malicious_books.tamper = leave_unchanged
     app.pay(34)
-    while not (events := app.ask("eth_getFilterChanges", filter_)):
-        pass
+    events = wait_until(lambda: app.ask("eth_getFilterChanges", filter_))
     assert [int(event["data"], 16) for event in events] == [34]
 
 
