@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from localnet.waiting import wait_until
-from servers.maven import download_artifact
+from servers.maven import JAVA_OPTIONS, download_artifact
 from servers.server_folder import (
     ServerDirectory,
     create_system_user,
@@ -208,10 +208,7 @@ def _java_command(class_path: str) -> list[str]:
     return [
         "java",
         f"-Xmx{HEAP_MB}m",
-        "-XX:+UseSerialGC",
-        "-XX:TieredStopAtLevel=1",
-        "-XX:+ExitOnOutOfMemoryError",
-        "-Djava.net.preferIPv4Stack=true",
+        *JAVA_OPTIONS,
         "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
         "-Dorg.slf4j.simpleLogger.showDateTime=true",
         "-cp",

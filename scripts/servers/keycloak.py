@@ -20,7 +20,7 @@ from urllib.parse import urlencode
 from localnet.errors import ScriptError
 from localnet.waiting import wait_until
 from servers.certificates import CertificateAuthority
-from servers.maven import download_artifact
+from servers.maven import JAVA_OPTIONS, download_artifact
 from servers.server_folder import (
     ServerDirectory,
     create_system_user,
@@ -175,11 +175,8 @@ def _build_java_command(home: Path) -> list[str]:
     return [
         "java",
         f"-Xmx{HEAP_MB}m",
-        "-XX:+UseSerialGC",
-        "-XX:TieredStopAtLevel=1",
-        "-XX:+ExitOnOutOfMemoryError",
+        *JAVA_OPTIONS,
         "-Dfile.encoding=UTF-8",
-        "-Djava.net.preferIPv4Stack=true",
         *add_opens,
         f"-Djava.util.concurrent.ForkJoinPool.common.threadFactory={factory}",
         f"-Dkc.home.dir={home}",

@@ -15,6 +15,16 @@ from servers.server_folder import install_packages, lock_folder, run_program
 
 LOCK: Final = Path(__file__).with_name("maven.lock")
 """The lock file, with one `HASH  FILE` entry per line in `sha256sum` format."""
+JAVA_OPTIONS: Final = (
+    "-XX:+UseSerialGC",
+    "-XX:TieredStopAtLevel=1",
+    "-XX:MetaspaceSize=256m",
+    "-XX:Tier3InvocationThreshold=1000",
+    "-XX:Tier3MinInvocationThreshold=500",
+    "-XX:+ExitOnOutOfMemoryError",
+    "-Djava.net.preferIPv4Stack=true",
+)
+"""For a quick start: only hot methods are compiled, and loading classes causes no collection."""
 
 _PROJECT: Final = """\
 <project xmlns="http://maven.apache.org/POM/4.0.0">

@@ -1,26 +1,12 @@
 """Runs `tallystick books run` as a separate process alongside a test network's nodes."""
 
 import subprocess
-import sys
 from types import TracebackType
 from typing import Self
 
+from localnet.network import tallystick_command
 from localnet.waiting import TIMEOUT_S
 from tallystick.testing import RunningNetwork
-
-_FOLLOWER_SCRIPT = """
-import asyncio, sys
-from pathlib import Path
-from tallystick.services.runtime.books_config import load_config
-from tallystick.services.books.sync.block_follower import follow
-from tallystick.services.books.app.processes import open_books
-
-config = load_config(path := Path(sys.argv[1]))
-asyncio.run(follow(config, open_books(config, path), asyncio.Event()))
-"""
-"""A script equivalent to `tallystick books follow` at normal priority. At its usual low priority,
-other tests would starve it.
-"""
 
 
 class BooksProcess:
@@ -40,7 +26,7 @@ class BooksProcess:
         )
         if self._follower_process is None:
             self._follower_process = subprocess.Popen(
-                [sys.executable, "-c", _FOLLOWER_SCRIPT, str(self.config)]
+                tallystick_command("books", "follow", "--config", str(self.config))
             )
 
     def stop(self) -> None:
@@ -68,7 +54,7 @@ def start_process(*command: str) -> subprocess.Popen[str]:
     ready.
     """
     process = subprocess.Popen(
-        [sys.executable, "-m", "tallystick", *command],
+        tallystick_command(*command),
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
         text=True,

@@ -14,6 +14,17 @@ from tests.verifier.conftest import chromium
 __all__ = ["chromium"]  # fixtures
 
 AXE = Path(__file__).with_name("axe") / "node_modules" / "axe-core" / "axe.min.js"
+AXE_RUN = """
+axe.run(document, { resultTypes: ["violations"], reporter: "no-passes" })
+  .then((report) => report.violations)
+"""
+CHROMIUM_OPTIONS = (
+    "--no-sandbox",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+    # An emulated GPU only costs CPU time.
+    "--disable-gpu",
+    "--disable-software-rasterizer",
+)
 PHONE = {"width": 320, "height": 640}
 DESKTOP = {"width": 1280, "height": 900}
 
@@ -23,22 +34,17 @@ expect.set_options(timeout=1_000 * TIMEOUT_S)
 @pytest.fixture(scope="module")
 def browser(chromium: str) -> Iterator[Browser]:
     with sync_playwright() as playwright:
-        launched = playwright.chromium.launch(
-            executable_path=chromium,
-            args=["--no-sandbox", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
-        )
+        launched = playwright.chromium.launch(executable_path=chromium, args=CHROMIUM_OPTIONS)
         yield launched
         launched.close()
 
 
 def find_axe_violations(tab: Page) -> list[str]:
     """Return the accessibility violations that axe-core finds on the page."""
-    report = tab.evaluate(
-        f"{AXE.read_text('utf-8')}; axe.run(document, {{resultTypes: ['violations']}})"
-    )
+    violations = tab.evaluate(f"{AXE.read_text('utf-8')}; {AXE_RUN}")
     return [
         f"{tab.url}: {violation['id']}: {node['html'][:200]}"
-        for violation in report["violations"]
+        for violation in violations
         if violation["impact"] in {"serious", "critical"}
         for node in violation["nodes"]
     ]

@@ -23,13 +23,20 @@ CLONE, HOME = "/srv/tallystick", "/var/lib/tallystick"
 BANKS, SERVICES = ("bank-a", "bank-b"), ("node", "books", "fraud", "gateway")
 UNITS = [f"tallystick-{bank}-{service}" for bank in BANKS for service in SERVICES]
 FOUNDING = """
+with_fast_keystores() {
+    /opt/tallystick/bin/python -P -c '
+from tallystick.__main__ import main
+from tallystick.wallet.keys import keystore
+keystore.SCRYPT_N = keystore.SCRYPT_N_FAST
+main()' "$@"
+}
 runuser -u postgres -- psql -c "create role tallystick login password 'test-only'" \
     -c "create database books owner tallystick"
 echo '*:*:*:tallystick:test-only' | install -D -m 600 /dev/stdin /etc/tallystick/pgpass
 tallystick network charter exchange --name test --validator bank-a --bank bank-b:bank-a \
     --observer bank-b --governor bank-a --asset USD:bank-a
 describe() {
-    tallystick network describe exchange --as $1 --folder $1 --host 127.0.0.1 \
+    with_fast_keystores network describe exchange --as $1 --folder $1 --host 127.0.0.1 \
         --peer-port ${2}0 --api-port ${2}1 --books-port ${2}2
 }
 on_both() { "$@" bank-b & "$@" bank-a; wait $!; }
@@ -37,7 +44,8 @@ describe bank-a 761; describe bank-b 762
 on_both tallystick network countersign exchange --yes --folder
 on_both tallystick network launch exchange --timeout 300 --folder
 for bank in bank-a bank-b; do cp example.csv $bank; cp $bank.toml $bank/bank.toml; done
-on_both tallystick bank setup --yes
+# bank-a's services must open full-cost keystores within their memory limits.
+with_fast_keystores bank setup --yes bank-b & tallystick bank setup --yes bank-a; wait $!
 tallystick issue exchange/bank-a.bank.json 500000.00 USD --network bank-a --as issuer
 for pid in $(grep -h . bank-?/node/node.pid); do kill $pid; tail --pid $pid -s 0.1 -f /dev/null; done
 sed -i '1i verifiers = "processes"\\nverifier_count = 2' bank-b/node/node.toml

@@ -74,7 +74,8 @@ def build_wheel(folder: Path) -> Path:
     for name in ("pyproject.toml", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, source)
     options = ("--no-deps", "--no-build-isolation", "--no-index", "-w", folder)
-    run_checked(sys.executable, "-m", "pip", "wheel", *options, source)
+    unoptimized = os.environ | {"CFLAGS": "-O0 -g0"}
+    run_checked(sys.executable, "-m", "pip", "wheel", *options, source, env=unoptimized)
     (wheel,) = folder.glob("*.whl")
     return wheel
 

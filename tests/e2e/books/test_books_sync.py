@@ -6,7 +6,6 @@ import asyncio
 import random
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -15,6 +14,7 @@ from pathlib import Path
 import pytest
 from sqlalchemy import Connection, func, select, update
 
+from localnet.network import tallystick_command
 from localnet.waiting import wait_until_async
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.receipts import Status
@@ -34,12 +34,12 @@ from tallystick.services.database.tables.ledger import define_generation_tables
 from tallystick.services.database.tables.permanent import GENERATIONS
 from tallystick.services.database.view_models import MemberState
 from tallystick.services.database.visibility import Viewer
+from tallystick.services.runtime.books_config import BooksConfig
 from tallystick.services.sql.connections import Database, SqliteDatabase, open_database
 from tallystick.services.sql.leases import LEASES, create_lease_table
 from tallystick.testing import RunningNetwork
 from tests.books.ledgers import make_test_genesis
 from tests.books.postgres import server
-from tests.e2e.books.follower_process import make_config
 from tests.networks import run_network
 
 __all__ = ["server"]
@@ -53,12 +53,25 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
         yield running
 
 
+def make_config(folder: Path) -> BooksConfig:
+    """Return a minimal configuration. The follower reads only the network file."""
+    unused = folder / "network.json"
+    return BooksConfig(
+        network=folder / "network.json",
+        token=folder / "tokens" / "regulator.jwt",
+        tls_key=unused,
+        tls_certificate=unused,
+        jwks=unused,
+    )
+
+
 @contextmanager
 def run_follower(network: RunningNetwork, url: str) -> Iterator[subprocess.Popen]:
     """Run the follower in a separate process, and kill it on exit."""
-    process = subprocess.Popen(
-        [sys.executable, "-m", "tests.e2e.books.follower_process", str(network.folder), url]
-    )
+    settings = (network.folder / "books/books.toml").read_text()
+    config = network.folder / "books/follower.toml"
+    config.write_text(settings.replace("sqlite:///books.sqlite", url))
+    process = subprocess.Popen(tallystick_command("books", "follow", "--config", str(config)))
     try:
         yield process
         assert process.poll() is None
@@ -88,6 +101,7 @@ async def pay_until_stopped(network: RunningNetwork, stop: asyncio.Event) -> tup
             outcomes = await asyncio.gather(*(bank.pay(receiver, "0.01", "USD") for _ in range(10)))
             count += len(outcomes)
             last_height = max(outcome.receipt.block.header.height for outcome in outcomes)
+            await asyncio.sleep(0.2)  # paces the load
     return count, last_height
 
 

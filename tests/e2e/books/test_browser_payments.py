@@ -12,7 +12,7 @@ from playwright.sync_api import expect, sync_playwright
 
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.wallet.keys.signers import LocalSigner
-from tests.e2e.browser import WALLET_SCRIPT, BrowserWallet, sign_and_pay
+from tests.e2e.browser import CHROMIUM_OPTIONS, WALLET_SCRIPT, BrowserWallet, sign_and_pay
 from tests.networks import run_network
 from tests.verifier.conftest import chromium
 
@@ -34,7 +34,7 @@ def test_payment_signed_in_browser_wallet_settles(network, chromium):
     wallet = BrowserWallet(secret, hex(chain_of(genesis_hash(network.file.genesis))))
     address = network.file.books[0].url
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=chromium, args=["--no-sandbox"])
+        browser = playwright.chromium.launch(executable_path=chromium, args=CHROMIUM_OPTIONS)
         tab = browser.new_context(ignore_https_errors=True).new_page()
         tab.expose_function("walletAsked", wallet.handle_request)
         tab.add_init_script(WALLET_SCRIPT)
@@ -74,7 +74,7 @@ def test_link_opened_in_two_tabs_is_paid_once(network, chromium):
     address = network.file.books[0].url
     requested_urls = []
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=chromium, args=["--no-sandbox"])
+        browser = playwright.chromium.launch(executable_path=chromium, args=CHROMIUM_OPTIONS)
 
         def open_tab(participant):
             context = browser.new_context(ignore_https_errors=True)

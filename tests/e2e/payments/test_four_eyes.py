@@ -36,7 +36,15 @@ from tallystick.wallet.history.approvals import ApprovalsClient
 from tallystick.wallet.keys import keystore
 from tallystick.wallet.submission.used_ids import UsedBefore, UsedIds
 from tallystick.wallet.transport.endpoints import Endpoints
-from tests.e2e.browser import AXE, DESKTOP, PHONE, WALLET_SCRIPT, BrowserWallet, find_axe_violations
+from tests.e2e.browser import (
+    AXE,
+    CHROMIUM_OPTIONS,
+    DESKTOP,
+    PHONE,
+    WALLET_SCRIPT,
+    BrowserWallet,
+    find_axe_violations,
+)
 from tests.networks import run_network
 from tests.unit.wallet.cli_harness import make_wallet_app
 from tests.verifier.conftest import chromium
@@ -353,7 +361,7 @@ def test_keystore_signs_in_the_browser_and_is_never_uploaded(
     approval = treasury.prepare("pay", payee, "120.00", "USD")
     requests: list[str] = []
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=chromium, args=["--no-sandbox"])
+        browser = playwright.chromium.launch(executable_path=chromium, args=CHROMIUM_OPTIONS)
         tab = browser.new_context(ignore_https_errors=True).new_page()  # it has no wallet
         tab.on(
             "request", lambda sent: requests.append(f"{sent.url} {sent.headers} {sent.post_data}")
@@ -439,7 +447,7 @@ def test_large_payment_is_approved_in_browser(
 ) -> None:
     before_minor = treasury.balance_minor()
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=chromium, args=["--no-sandbox"])
+        browser = playwright.chromium.launch(executable_path=chromium, args=CHROMIUM_OPTIONS)
         anna = open_tab(browser, treasury, "anna", viewport, "/pay")
         anna.select_option("#payer", treasury.account.hex())
         anna.fill("#payee", treasury.network.account("bank-a").hex())
