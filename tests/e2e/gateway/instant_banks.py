@@ -14,7 +14,7 @@ from tallystick.services.iso.config import load_config
 from tallystick.services.iso.service import open_gateway
 from tests.unit.services.iso.instant_samples import build_answer, build_instant, summarize
 
-LEAD_MS = 20_000
+LEAD_MS = 60_000
 """How far ahead the tests date a payment, so that a busy machine does not miss its deadline."""
 
 

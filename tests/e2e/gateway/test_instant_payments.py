@@ -25,13 +25,15 @@ from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.store.message_store import find_messages
 from tallystick.testing import free_base_port
 from tests.e2e.gateway.gateway_crashes import back_up_store, restore_store
-from tests.e2e.gateway.instant_banks import LEAD_MS, Bank, find_uetr
+from tests.e2e.gateway.instant_banks import Bank, find_uetr
 from tests.e2e.gateway.stepped_gateway import fetch_payee_balance
 from tests.networks import run_network
 from tests.unit.network.iso20022.samples import DAY
 from tests.unit.services.iso.instant_samples import INSTANT, build_answer, summarize
 
 SETTLED = "ACSC", "ACSC"
+SHORT_LEAD_MS, LONG_LEAD_MS = 20_000, 80_000
+"""For a test that waits until the deadline, and for one that restarts a gateway before it."""
 
 
 def run_command(*arguments):
@@ -65,7 +67,7 @@ def follow_ledger(local):
 
 @pytest.fixture
 def banks(net, monkeypatch):
-    monkeypatch.setattr(instant_terms, "CLOCK_LEAD_MS_MAX", 4 * LEAD_MS)
+    monkeypatch.setattr(instant_terms, "CLOCK_LEAD_MS_MAX", LONG_LEAD_MS)
     monkeypatch.setattr(offer_sender, "ROUND_S_MAX", 90)
     return list(map(Bank, net.gateways))
 
@@ -130,7 +132,7 @@ async def test_large_file_delays_no_instant_payment(banks, monkeypatch):
         files = {x: x.send(x.build(y, **{INSTANT: ""}) + " " * 40_000) for x, y in ((a, b), (b, a))}
         await wait_until_async(lambda: len(reading) == 2)
         for padding in "", " " * 40_000:
-            assert await a.pay(b, a.build(b, lead_ms=3 * LEAD_MS) + padding) == SETTLED
+            assert await a.pay(b, a.build(b) + padding) == SETTLED
             body = (a.build(b) + padding).encode()
             _, response = await asyncio.to_thread(a.local.call, "POST", "/v1/iso20022", body)
             assert summarize(response.decode()) == "ACSC"
@@ -154,7 +156,7 @@ async def test_crash_and_restore_at_each_step_change_no_answer(net, banks, monke
             patch.setattr(PaymentSubmitter, "submit", submit_and_freeze)
             async with a.run():
                 texts = {
-                    step: a.build(b, lead_ms=4 * LEAD_MS)
+                    step: a.build(b, lead_ms=LONG_LEAD_MS)
                     for step in ("offered", "signed", "submitted")
                 }
                 offered, *_ = uetrs = list(map(a.send, texts.values()))
@@ -180,7 +182,7 @@ async def test_nothing_is_rejected_without_a_quorum(net, banks):
     a, b, _ = banks
     (node,) = net.running
     async with a.run(open_after_s=1), b.run():
-        text, deadline_ms = a.build(b), unix_ms() + LEAD_MS + 8_000
+        text, deadline_ms = a.build(b, lead_ms=SHORT_LEAD_MS), unix_ms() + SHORT_LEAD_MS + 8_000
         paying, uetr = asyncio.create_task(a.pay(b, text, answer="")), find_uetr(text)
         await wait_until_async(lambda: b.heard["offers", uetr])
         await asyncio.to_thread(net.stop_node, node)
@@ -233,7 +235,7 @@ def old_gateway(request, net, tmp_path):
 async def test_previous_release_refuses_offers_and_pays_as_before(banks, old_gateway):
     a, _, c = banks
     async with a.run():
-        assert await a.pay(c, a.build(c, lead_ms=3 * LEAD_MS)) == ("RJCT CNOR", None)
+        assert await a.pay(c, a.build(c)) == ("RJCT CNOR", None)
         uetr = c.send(c.build(a, lead_ms=-60_000))
         await wait_until_async(
             lambda: c.read_folders() or (c.list_statuses("out", uetr) and a.heard["received", uetr])
