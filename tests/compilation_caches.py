@@ -58,8 +58,11 @@ def share_migration_scripts(patch: pytest.MonkeyPatch) -> None:
     load = pyfiles.load_module_py
     load_once = cache(load)
 
+    @cache
+    def is_revision(path: Any) -> bool:
+        return Path(path).resolve().parent == (MIGRATIONS / "versions").resolve()
+
     def load_module(name: str, path: Any) -> Any:
-        is_revision = Path(path).resolve().parent == (MIGRATIONS / "versions").resolve()
-        return (load_once if is_revision else load)(name, path)
+        return (load_once if is_revision(path) else load)(name, path)
 
     patch.setattr(pyfiles, "load_module_py", load_module)

@@ -42,7 +42,6 @@ POLL_S: Final = 0.5
 WAIT_S: Final = 5.0
 """Maximum wait for a block to be indexed, for example by a client that has just made a payment."""
 
-_tables = lru_cache(maxsize=4)(define_generation_tables)
 _CURRENT: Final = select(GENERATIONS.c.number, GENERATIONS.c.height, GENERATIONS.c.format).where(
     GENERATIONS.c.state == "current"
 )
@@ -220,7 +219,7 @@ class Books:
                 "of the books service is complete."
             )
             raise Refused(RejectReason.NOT_READY, message)
-        tables = _tables(generation.number)
+        tables = define_generation_tables(generation.number)
         query = _select_block_time(tables.blocks, tables.gaps if is_current_format else None)
         time_ms, has_gaps = connection.execute(query, {"at": generation.height}).first() or (0, 0)
         gaps = self.gaps = load_gaps(connection, tables) if has_gaps else []

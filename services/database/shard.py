@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import TypeAlias
 
-from sqlalchemy import Connection, Index, delete, insert, select
+from sqlalchemy import Connection, Index, MetaData, delete, insert, select
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.bank_directory import Banks
@@ -37,7 +37,8 @@ def record_shard(connection: Connection, generation: int, shard: Shard) -> None:
         rows = [{"generation": generation, "bank": bank} for bank in sorted(shard)]
         connection.execute(insert(SHARD_BANKS), rows)
         # Other banks' accounts have no entries, so a search by counterparty needs its own index.
-        entries = define_generation_tables(generation).entries.c
+        # An index adds itself to its table, so the shared definition is copied.
+        entries = define_generation_tables(generation).entries.to_metadata(MetaData()).c
         index = Index(f"entries_other_{generation}", entries.other, entries.position)
         index.create(connection, checkfirst=True)
 

@@ -8,6 +8,7 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import astuple
 from sqlalchemy import Connection, Table, Update, bindparam, insert, update
+from sqlalchemy.dialects import sqlite
 
 from tallystick.common.errors import invariant
 
@@ -75,22 +76,18 @@ def _insert_sqlite_rows(connection: Connection, table: Table, rows: Sequence[Row
             tuple(chain.from_iterable(rows[start : start + ROWS_PER_STATEMENT]))
             for start in range(0, batched_count, ROWS_PER_STATEMENT)
         ]
-        connection.exec_driver_sql(
-            _build_insert_statement(table, connection.dialect, ROWS_PER_STATEMENT), batches
-        )
+        connection.exec_driver_sql(_build_insert_statement(table, ROWS_PER_STATEMENT), batches)
     if batched_count < len(rows):
-        connection.exec_driver_sql(
-            _build_insert_statement(table, connection.dialect, 1), rows[batched_count:]
-        )
+        connection.exec_driver_sql(_build_insert_statement(table, 1), rows[batched_count:])
 
 
 @lru_cache(maxsize=64)
-def _build_insert_statement(table: Table, dialect: Any, row_count: int) -> str:
+def _build_insert_statement(table: Table, row_count: int) -> str:
     """Return an INSERT statement for `row_count` rows.
 
     It uses OR FAIL, because SQLite would otherwise copy every changed page to allow a statement
     rollback.
     """
-    single_row_sql = str(insert(table).prefix_with("OR FAIL").compile(dialect=dialect))
+    single_row_sql = str(insert(table).prefix_with("OR FAIL").compile(dialect=sqlite.dialect()))
     values = single_row_sql[single_row_sql.index("VALUES") + len("VALUES") :]
     return ",".join([single_row_sql, *[values] * (row_count - 1)])

@@ -29,7 +29,6 @@ from tallystick.services.books.app.api import ERROR_STYLE, RETRY_ADVICE, make_bo
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.database.blocks.block_ranges import store_ranges
-from tallystick.services.database.generations.table_generations import initialize_books
 from tallystick.services.database.incoming_findings import (
     read_proven_height,
     store_feed_findings,
@@ -42,11 +41,13 @@ from tests.books.block_ranges import iter_encoded_ranges
 from tests.books.feeds import list_feed_ranges
 from tests.books.keys import create_vault
 from tests.books.ledgers import AccountHolder, FakeLedger
-from tests.books.migrated_schema import migrate_from_template
+from tests.books.migrated_schema import initialize_from_template
 from tests.security.api_harness import FakeClock, FakeTokenIssuer, write_certificate_files
-from tests.security.raw_client import RawHttpsClient, Reply
+from tests.security.raw_client import KeepAliveClient, Reply
 
 T = TypeVar("T")
+IDLE_S = 86_400
+"""Longer than any test, so that the server never closes a connection as the client reuses it."""
 
 
 class BooksHarness:
@@ -109,7 +110,7 @@ class BooksHarness:
         self._thread = threading.Thread(target=self._loop.run_forever)
         self.app = make_books_app(self.parts, self.middleware_parts)
         """The web application. Routes can be added until the server starts."""
-        self.server = ApiServer(self.app, context, connections_max)
+        self.server = ApiServer(self.app, context, connections_max, IDLE_S)
 
     def token(self, scope: str, participant: int | None = None, **claims: object) -> str:
         """Return a valid access token for the test network."""
@@ -154,18 +155,18 @@ class BooksHarness:
 
     def __enter__(self) -> Self:
         self._thread.start()
-        self.run(self.database.write(initialize_books, self.fake_ledger.genesis))
+        self.run(initialize_from_template(self.database, self.fake_ledger.genesis))
         self.run(self.database.write(record_or_check_shard, self.fake_ledger.genesis, self.banks))
-        self.run(self.database.write(migrate_from_template))
         self.run(self.database.write(pair_with_key_database, self.vault))
         if self.fake_ledger.blocks:
             self.index_new_blocks()
-        self.edge = RawHttpsClient(
+        self.edge = KeepAliveClient(
             "127.0.0.1", self.run(self.server.start("127.0.0.1", 0)), self.certificate
         )
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.edge.close()
         self.run(self.server.stop())
         self.run(self.database.close())
         self.vault.close()

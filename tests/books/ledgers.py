@@ -56,12 +56,11 @@ from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.database.blocks.block_ranges import store_ranges
 from tallystick.services.database.blocks.certified_block import Block
-from tallystick.services.database.generations.table_generations import initialize_books
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.shard import record_or_check_shard
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.connections import Database
-from tests.books.migrated_schema import migrate_from_template
+from tests.books.migrated_schema import initialize_from_template
 from tests.decision_fields import payment_fields
 from tests.sim.crypto import TransactionSigner, VoteKeys, derive_spend_public_key
 
@@ -490,8 +489,7 @@ async def load_books(
         iter_encoded_ranges,  # avoids a circular import of `FakeLedger`
     )
 
-    await database.write(migrate_from_template)
-    await database.write(initialize_books, network.genesis)
+    await initialize_from_template(database, network.genesis)
     verifier = BlockRangeVerifier(network.genesis, 0, network.blocks[0].header.parent_link)
     await database.write(record_or_check_shard, network.genesis, [*map(str, banks)])
     indexed_blocks = await database.write(BlockWriter().write, network.blocks)

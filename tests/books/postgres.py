@@ -120,13 +120,15 @@ class Server:
         return f"postgresql://{USER}@/{name}?host={self.folder}"
 
     def _run(self, program: str, *args: str) -> str:
+        # Changing the user needs a full fork of this large process, which a client can do without.
+        user_kwargs = {} if program == "psql" else self._user_kwargs
         completed = subprocess.run(
             [self.bin_folder / program, *args],
             check=False,
             capture_output=True,
             text=True,
             cwd=self.folder,
-            **self._user_kwargs,
+            **user_kwargs,
         )
         if completed.returncode:
             raise AssertionError(f"{program} failed: {completed.stderr[-2_000:]}")

@@ -4,12 +4,14 @@ It needs only an address and a certificate, so the same tests run against an app
 dependencies and against a real node.
 """
 
-import http.client
 import json
 import socket
 import ssl
-from collections.abc import Mapping
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
+from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Any
 
@@ -62,20 +64,27 @@ class RawHttpsClient:
         headers: Mapping[str, str] | None = None,
         client: tuple[Path, Path] | None = None,
     ) -> Reply:
-        connection = http.client.HTTPSConnection(
-            self.host, self.port, timeout=self.timeout_s, context=self.create_ssl_context(client)
-        )
         request_headers = dict(headers or {})
         if token is not None:
             request_headers["Authorization"] = f"Bearer {token}"
-        try:
+        with self._borrow_connection(client) as connection:
             connection.request(method, path, body=body, headers=request_headers)
             response = connection.getresponse()
             response_headers = {name.lower(): value for name, value in response.getheaders()}
             cookies = tuple(response.headers.get_all("Set-Cookie") or ())
-            return Reply(response.status, response_headers, response.read(), cookies)
-        finally:
-            connection.close()
+            reply = Reply(response.status, response_headers, response.read(), cookies)
+            if body and reply.status >= 400:  # the server may not have read the request
+                connection.close()
+            return reply
+
+    @contextmanager
+    def _borrow_connection(self, client: tuple[Path, Path] | None) -> Iterator[HTTPSConnection]:
+        with closing(self._create_connection(client)) as connection:
+            yield connection
+
+    def _create_connection(self, client: tuple[Path, Path] | None) -> HTTPSConnection:
+        context = self.create_ssl_context(client)
+        return HTTPSConnection(self.host, self.port, timeout=self.timeout_s, context=context)
 
     def submit(self, token: str | None, *transactions: bytes, wait: str = "received") -> Reply:
         document = {"transactions": [raw.hex() for raw in transactions], "wait": wait}
@@ -88,3 +97,30 @@ class RawHttpsClient:
         """Open a raw TLS connection for sending non-HTTP data."""
         tcp_socket = socket.create_connection((self.host, self.port), timeout=self.timeout_s)
         return self.create_ssl_context().wrap_socket(tcp_socket)
+
+
+class KeepAliveClient(RawHttpsClient):
+    """Reuses its connections, because a TLS handshake costs more than most requests. The server
+    must keep idle connections open. Threads may share the client.
+    """
+
+    def __init__(self, host: str, port: int, certificate_pem: str) -> None:
+        super().__init__(host, port, certificate_pem)
+        self._idle: dict[tuple[Path, Path] | None, list[HTTPSConnection]] = defaultdict(list)
+
+    @contextmanager
+    def _borrow_connection(self, client: tuple[Path, Path] | None) -> Iterator[HTTPSConnection]:
+        try:
+            connection = self._idle[client].pop()
+        except IndexError:
+            connection = self._create_connection(client)
+        with ExitStack() as on_error:
+            on_error.callback(connection.close)
+            yield connection
+            on_error.pop_all()
+        self._idle[client].append(connection)
+
+    def close(self) -> None:
+        for connections in self._idle.values():
+            for connection in connections:
+                connection.close()

@@ -7,6 +7,7 @@ browsers cache static files.
 import gzip
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import cache
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
@@ -98,7 +99,7 @@ class StaticFiles:
             name: sha256(data).hexdigest()[:12] for name, data in self._files.items()
         }
         self._files[STYLESHEET] = self._add_font_hashes(self._files[STYLESHEET])
-        self._gzipped = {name: gzip.compress(data, mtime=0) for name, data in self._files.items()}
+        self._gzipped: dict[str, bytes] = {}
 
     def _add_font_hashes(self, stylesheet: bytes) -> bytes:
         for name in self._files:
@@ -126,6 +127,8 @@ class StaticFiles:
         body = self._files[name]
         suffix = Path(name).suffix
         if suffix != ".woff2" and "gzip" in request.headers.get(hdrs.ACCEPT_ENCODING, ""):
+            if name not in self._gzipped:
+                self._gzipped[name] = gzip.compress(body, mtime=0)
             body = self._gzipped[name]
             headers[hdrs.CONTENT_ENCODING] = "gzip"
         charset = None if suffix == ".woff2" else "utf-8"
@@ -134,11 +137,16 @@ class StaticFiles:
         )
 
 
+@cache
+def _load_static_files() -> StaticFiles:
+    return StaticFiles()
+
+
 class PageRenderer:
     """Template renderer for one network's web pages."""
 
     def __init__(self, genesis: Genesis, zone: Zone, sessions: Sessions) -> None:
-        self.statics = StaticFiles()
+        self.statics = _load_static_files()
         self.sessions = sessions
         self._environment = Environment(
             loader=FileSystemLoader(WEB_FOLDER / "templates"),

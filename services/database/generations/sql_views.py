@@ -5,12 +5,14 @@ units next to the asset's decimal places. A view may gain columns at the end. An
 requires a new view (`v2_…`), and the old one is kept. The manual documents each view.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any, Final
 
 from sqlalchemy import (
     Connection,
+    Dialect,
     Select,
     and_,
     case,
@@ -45,12 +47,7 @@ def create_views(connection: Connection, tables: Tables) -> None:
     in the caller's transaction.
     """
     dialect = connection.dialect
-    sql_by_view = {}
-    for name, build_view in _VIEW_BUILDERS.items():
-        query = build_view(tables, _DIALECT_FUNCTIONS[dialect.name])
-        sql_by_view[name] = str(
-            query.compile(dialect=dialect, compile_kwargs={"literal_binds": True})
-        )
+    sql_by_view = _compile_views(tables, type(dialect))
     if dialect.name == "sqlite":
         for name, sql in sql_by_view.items():
             connection.exec_driver_sql(f"DROP VIEW IF EXISTS {name}")
@@ -59,6 +56,18 @@ def create_views(connection: Connection, tables: Tables) -> None:
     for name, sql in sql_by_view.items():  # replace instead of dropping, to preserve grants
         connection.exec_driver_sql(f"CREATE OR REPLACE VIEW {name} AS {sql}")
     grant_analyst_access(connection)
+
+
+@lru_cache(maxsize=4)
+def _compile_views(tables: Tables, dialect_type: type[Dialect]) -> Mapping[str, str]:
+    dialect = dialect_type()
+    sql_by_view = {}
+    for name, build_view in _VIEW_BUILDERS.items():
+        query = build_view(tables, _DIALECT_FUNCTIONS[dialect.name])
+        sql_by_view[name] = str(
+            query.compile(dialect=dialect, compile_kwargs={"literal_binds": True})
+        )
+    return sql_by_view
 
 
 def grant_analyst_access(connection: Connection) -> None:

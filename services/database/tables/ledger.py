@@ -6,6 +6,7 @@ alongside the old one from the tables in `permanent`.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from struct import unpack
 from typing import Final
 
@@ -162,9 +163,13 @@ class Tables:
     queues: QueueTables
 
 
+@lru_cache(maxsize=4)
 def define_generation_tables(generation: int) -> Tables:
     """Return the definitions of the ledger-derived tables for a generation number, which is the
     suffix of their names. The tables do not have to exist.
+
+    All callers share the definitions, because SQLAlchemy caches statements by table object. Do
+    not change them.
     """
     metadata = MetaData()
 

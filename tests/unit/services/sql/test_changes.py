@@ -25,9 +25,6 @@ from tallystick.services.sql.changes import Topic, announce
 from tallystick.services.sql.connections import open_database
 from tallystick.services.sql.leases import Lease, read_clock_ms
 from tests.books.changes import wait_until_listening
-from tests.books.postgres import server, url
-
-__all__ = ["server", "url"]
 
 NEVER_S = 3_600
 

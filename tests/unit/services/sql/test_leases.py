@@ -16,9 +16,6 @@ from tallystick.services.sql.changes import Watch
 from tallystick.services.sql.connections import READERS, open_database
 from tallystick.services.sql.errors import Unreachable
 from tallystick.services.sql.leases import LEASES, Lease, LeaseLost
-from tests.books.postgres import server, url
-
-__all__ = ["server", "url"]
 
 HOLDER = """
 import asyncio, sys, time

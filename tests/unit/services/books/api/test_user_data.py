@@ -55,7 +55,7 @@ class FakeWebhookReceiver:
 @pytest.fixture
 def webhook_receiver(monkeypatch):
     authority = trustme.CA()
-    trust = ssl.create_default_context()
+    trust = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     authority.configure_trust(trust)
     monkeypatch.setattr(delivery, "DEFAULT_TLS_VERIFICATION", trust)
     with FakeWebhookReceiver(authority) as receiver:

@@ -7,7 +7,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, inspect, select
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.merkle import Tree
@@ -29,14 +29,14 @@ from tallystick.services.books.sync.resharding import rebuild_for_shard
 from tallystick.services.database.blocks.block_ranges import load_full_range, store_ranges
 from tallystick.services.database.blocks.receipts import ReceiptBuilder
 from tallystick.services.database.cursor import decode_position
-from tallystick.services.database.generations.table_generations import initialize_books
-from tallystick.services.database.migration_runner import migrate
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.shard import record_or_check_shard
+from tallystick.services.database.tables.ledger import define_generation_tables
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.sql.connections import Database, open_database
 from tests.books.block_ranges import build_range_response, iter_encoded_ranges
 from tests.books.ledgers import ALDER, BIRCH
+from tests.books.migrated_schema import initialize_from_template
 from tests.books.shards import shared_mixed_scenario
 
 
@@ -58,8 +58,7 @@ def _forbid_nodes() -> Any:
 
 async def _fill_books(database: Database, *banks: str) -> Books:
     fake_ledger = shared_mixed_scenario().fake_ledger
-    await database.write(migrate)
-    await database.write(initialize_books, fake_ledger.genesis)
+    await initialize_from_template(database, fake_ledger.genesis)
     await database.write(record_or_check_shard, fake_ledger.genesis, banks)
     verifier = BlockRangeVerifier(fake_ledger.genesis, 0, fake_ledger.blocks[0].header.parent_link)
     runs = [verifier.verify_next_range(data) for data in iter_encoded_ranges(fake_ledger)]
@@ -211,3 +210,15 @@ async def test_background_jobs_process_only_banks_of_shard(other_database: Datab
     assert (
         await books.run_query(erasure._load_subject_account, scenario.shop.account)
     ).last_line is not None
+
+
+async def test_shard_index_is_not_added_to_shared_table_definitions(database: Database) -> None:
+    genesis, entries = (
+        shared_mixed_scenario().fake_ledger.genesis,
+        define_generation_tables(1).entries,
+    )
+    await initialize_from_template(database, genesis)
+    await database.write(record_or_check_shard, genesis, [str(ALDER)])
+    indexes = await database.read(lambda connection: inspect(connection).get_indexes(entries.name))
+    assert "entries_other_1" in {index["name"] for index in indexes}
+    assert "entries_other_1" not in {index.name for index in entries.indexes}

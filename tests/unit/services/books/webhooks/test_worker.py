@@ -20,10 +20,10 @@ from tallystick.services.books.webhooks.delivery import (
 from tallystick.services.books.webhooks.signatures import build_signature_headers
 from tallystick.services.books.webhooks.worker import Event, WebhookWorker
 from tallystick.services.database.cursor import LedgerPosition
-from tallystick.services.database.migration_runner import migrate
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.sql.connections import open_database
 from tallystick.services.sql.leases import Lease
+from tests.books.migrated_schema import migrate_from_template
 
 BANK = Viewer("token:bank-a", participant=2)
 
@@ -91,7 +91,7 @@ async def receiver():
     await site.start()
     receiver.port = runner.addresses[0][1]
     receiver.url = f"https://hooks.example:{receiver.port}/paid"
-    receiver.trust = ssl.create_default_context()
+    receiver.trust = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     authority.configure_trust(receiver.trust)
     yield receiver
     await runner.cleanup()
@@ -100,7 +100,7 @@ async def receiver():
 @pytest.fixture
 async def database(tmp_path):
     database = open_database(f"sqlite:///{tmp_path}/books.sqlite")
-    await database.write(migrate)
+    await database.write(migrate_from_template)
     yield database
     await database.close()
 

@@ -12,7 +12,6 @@ from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.database.cache.local_cache import QueryCache
 from tallystick.services.database.cursor import LedgerPosition
 from tallystick.services.database.generations.table_generations import initialize_books
-from tallystick.services.database.migration_runner import migrate
 from tallystick.services.database.queries.account_history import history, read_balances
 from tallystick.services.database.queries.filters import PaymentQuery
 from tallystick.services.database.queries.payments import list_entries, list_payments
@@ -23,6 +22,7 @@ from tallystick.services.database.visibility import Viewer
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.connections import Database
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, AccountHolder, FakeLedger, build_random_ledger
+from tests.books.migrated_schema import migrate_from_template
 
 VIEWERS = (
     Viewer("supervisor", everything=True),
@@ -80,7 +80,7 @@ async def run_all_queries(books: Books, accounts: list[bytes], height: int) -> l
 
 async def index_in_steps(database: Database, fake_ledger: FakeLedger, steps: int) -> Any:
     """Index the ledger in steps, and yield the height after each step."""
-    await database.write(migrate)
+    await database.write(migrate_from_template)
     await database.write(initialize_books, fake_ledger.genesis)
     writer, rng, height = BlockWriter(), Random(steps), 0
     while height < len(fake_ledger.blocks):
@@ -123,7 +123,7 @@ async def test_cache_reflects_late_account_opening_and_new_reference(
     )
     known_height = len(fake_ledger.blocks)
     assert fake_ledger.open(BIRCH).account == future_holder.account
-    await database.write(migrate)
+    await database.write(migrate_from_template)
     await database.write(initialize_books, fake_ledger.genesis)
     writer = BlockWriter()
     uncached = Books(database, fake_ledger.genesis, vault=vault)

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from tallystick.network.wire.errors import Refused
-from tallystick.services.database.migration_runner import migrate
 from tallystick.services.database.store import payment_references
 from tallystick.services.sql.connections import open_database
+from tests.books.migrated_schema import migrate_from_template
 
 ACCOUNT, OTHER, ID = bytes(20), b"o" * 20, b"i" * 32
 
@@ -15,7 +15,7 @@ ACCOUNT, OTHER, ID = bytes(20), b"o" * 20, b"i" * 32
 @pytest.fixture
 async def database(tmp_path):
     database = open_database(f"sqlite:///{tmp_path}/books.sqlite")
-    await database.write(migrate)
+    await database.write(migrate_from_template)
     yield database
     await database.close()
 
@@ -80,7 +80,7 @@ async def test_later_reference_replaces_earlier(database, vault):
 async def test_concurrent_writes_for_same_payment_succeed(server, vault):
     """SQLite serializes the writers, but on PostgreSQL they run concurrently."""
     database = open_database(server.create_database())
-    await database.write(migrate)
+    await database.write(migrate_from_template)
     references = [((ACCOUNT, bytes([index]) * 32), "invoice 77") for index in range(20)]
     for _ in range(5):
         await asyncio.gather(

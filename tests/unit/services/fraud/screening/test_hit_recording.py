@@ -5,10 +5,7 @@ import asyncio
 from tallystick.services.compliance.screening import hits
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tests.books.customers import BANK_VIEWER
-from tests.books.postgres import server
 from tests.unit.services.books.installation import Installation
-
-__all__ = ["server"]
 
 
 async def test_concurrent_findings_share_one_hit(server, tmp_path):

@@ -10,10 +10,7 @@ from tallystick.services.iso.delivery import inbound_delivery
 from tallystick.services.iso.payment.pending_watch import PendingWatch
 from tests.books.changes import check_loops_are_idle, wait_until_listening
 from tests.books.ledgers import ALDER, BIRCH
-from tests.books.postgres import server
 from tests.unit.services.iso.delivery.gateways import make_outbound_payment, open_gateways
-
-__all__ = ["server"]
 
 HOUR_MS = 3_600_000
 
