@@ -119,7 +119,7 @@ class LateResults:
         bank = None if since is None else lookup_account_bank(snapshot, self._account)
         if bank is None or find_role_holder(snapshot, bank, ATTESTER) != self._account:
             return 0, []
-        query = select_pending_legs(snapshot, bank).with_only_columns(waits.digest)
+        query = select_pending_legs(snapshot.tables, bank).with_only_columns(waits.digest)
         query = query.where(waits.leg == 0, waits.state == int(PendingState.REVIEW))
         query = query.where(waits.position.between(since, read_recorded_position(connection)))
         return bank, connection.scalars(query.order_by(waits.position)).all()

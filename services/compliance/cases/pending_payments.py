@@ -7,6 +7,7 @@ payment's accounts or on another account of the same customer.
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from sqlalchemy import ColumnElement, Row, Select, or_, select, union_all
@@ -20,6 +21,7 @@ from tallystick.services.database.queries.pauses import load_pauses
 from tallystick.services.database.queries.periods import get_block_time_ms
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.alerts import ALERTS
+from tallystick.services.database.tables.ledger import Tables
 from tallystick.services.database.tables.screening import BLOCKED, HITS
 from tallystick.services.database.visibility import ComplianceDetail, Viewer
 from tallystick.services.sql.batches import batched
@@ -66,7 +68,7 @@ def list_pending_payments(
 ) -> list[BankPayment]:
     """Return the bank's pending payments that began after a position, oldest first."""
     waits = snapshot.tables.waits.c
-    query = select_pending_legs(snapshot, bank).where(waits.position > after_position)
+    query = select_pending_legs(snapshot.tables, bank).where(waits.position > after_position)
     digests = query.with_only_columns(waits.digest, waits.position).distinct()
     rows = snapshot.connection.execute(digests.order_by(waits.position).limit(limit))
     return load_pending_payments(snapshot, bank, [row.digest for row in rows])
@@ -81,7 +83,7 @@ def load_pending_payments(
     payments = tables.payments.c
     payees = tables.accounts.alias("payees")
     query = (
-        select_pending_legs(snapshot, bank)
+        select_pending_legs(snapshot.tables, bank)
         .add_columns(payments.id, payments.kind, tables.assets.c.code)
         .add_columns(payees.c.account.label("payee_account"))
         .join(tables.payments, (payments.position == waits.position) & (payments.leg == waits.leg))
@@ -114,20 +116,10 @@ def find_pending_hits(
     payment.
     """
     waits = snapshot.tables.waits.c
-    pending_legs = select_pending_legs(snapshot, bank)
-    if digest is not None:
-        pending_legs = pending_legs.where(waits.digest == digest)
-    columns = waits.digest, waits.position, HITS.c.id, HITS.c.state, HITS.c.decided_ms
-    screened_legs = pending_legs.join(BLOCKED, BLOCKED.c.digest == waits.digest)
-    direct_query = screened_legs.join(HITS, HITS.c.id == BLOCKED.c.hit)
-    queries = [direct_query]
-    accounts = _select_hit_accounts(snapshot, bank).subquery()
-    for party in (waits.payer, waits.payee):
-        by_account = pending_legs.join(accounts, accounts.c.number == party)
-        queries.append(by_account.join(HITS, HITS.c.id == accounts.c.hit))
+    direct_query, *account_queries = _build_hit_queries(snapshot.tables, bank)
     hits: dict[bytes, dict[bytes, HitState]] = defaultdict(dict)
-    for query in queries:
-        statement = query.where(HITS.c.bank == bank).with_only_columns(*columns)
+    for query in (direct_query, *account_queries):
+        statement = query if digest is None else query.where(waits.digest == digest)
         for row in snapshot.connection.execute(statement).all():
             if (
                 query is direct_query
@@ -180,10 +172,11 @@ def describe_hits(
     ]
 
 
-def select_pending_legs(snapshot: ReadSnapshot, bank: int) -> Select[Any]:
+@lru_cache(maxsize=16)
+def select_pending_legs(tables: Tables, bank: int) -> Select[Any]:
     """Return a query for the legs of the bank's pending payments, with the payer's account."""
-    waits = snapshot.tables.waits
-    payers = snapshot.tables.accounts.alias("payers")
+    waits = tables.waits
+    payers = tables.accounts.alias("payers")
     return (
         select(waits, payers.c.account.label("payer_account"))
         .join_from(waits, payers, payers.c.number == waits.c.payer)
@@ -191,10 +184,27 @@ def select_pending_legs(snapshot: ReadSnapshot, bank: int) -> Select[Any]:
     )
 
 
-def _select_hit_accounts(snapshot: ReadSnapshot, bank: int) -> Any:
+@lru_cache(maxsize=16)
+def _build_hit_queries(tables: Tables, bank: int) -> tuple[Select[Any], ...]:
+    """Return the queries for hits on the payment, its payer and its payee. Every page of a reviewer
+    runs them, and building them takes longer than that.
+    """
+    waits = tables.waits.c
+    pending_legs = select_pending_legs(tables, bank)
+    screened_legs = pending_legs.join(BLOCKED, BLOCKED.c.digest == waits.digest)
+    queries = [screened_legs.join(HITS, HITS.c.id == BLOCKED.c.hit)]
+    accounts = _select_hit_accounts(tables, bank).subquery()
+    for party in (waits.payer, waits.payee):
+        by_account = pending_legs.join(accounts, accounts.c.number == party)
+        queries.append(by_account.join(HITS, HITS.c.id == accounts.c.hit))
+    columns = waits.digest, waits.position, HITS.c.id, HITS.c.state, HITS.c.decided_ms
+    return tuple(query.where(HITS.c.bank == bank).with_only_columns(*columns) for query in queries)
+
+
+def _select_hit_accounts(tables: Tables, bank: int) -> Any:
     """Return a query for (hit, account number): its party's account, and the customer's others."""
-    accounts = snapshot.tables.accounts
-    links = snapshot.tables.controls.customers
+    accounts = tables.accounts
+    links = tables.controls.customers
     own_link = links.alias("own_link")
     other_link = links.alias("other_link")
     hits = select(HITS.c.id.label("hit"), accounts.c.number).select_from(HITS)
