@@ -43,7 +43,7 @@ function handleCommand(command) {
 function verifyMutations(receipt, flips) {
   network ??= deriveNetwork(parseGenesis(genesis), trust);
   return flips.map(([offset, byte]) => {
-    const mutated = Uint8Array.from(receipt);
+    const mutated = new Uint8Array(receipt);
     mutated[offset] = byte;
     return summarizeVerdict(verifyProofForNetwork(network, mutated));
   });

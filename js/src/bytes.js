@@ -9,7 +9,12 @@ const HEX_BY_BYTE = Array.from({ length: 256 }, (_, byte) => byte.toString(16).p
 
 export const encodeAscii = (text) => Uint8Array.from(text, (char) => char.charCodeAt(0));
 export const encodeUtf8 = (text) => new TextEncoder().encode(text);
-export const toHex = (bytes) => Array.from(bytes, (byte) => HEX_BY_BYTE[byte]).join("");
+
+export function toHex(bytes) {
+  let text = "";
+  for (let index = 0; index < bytes.length; index++) text += HEX_BY_BYTE[bytes[index]];
+  return text;
+}
 
 /**
  * Decodes hex in either case. The caller must have validated the characters and the even length.

@@ -48,7 +48,7 @@ export const detectProofKind = (data) =>
 export function parseProof(data, kind) {
   const format = `tallystick/${kind}`;
   checkSizeLimit(data, RECEIPT_BYTES_MAX);
-  if (data.reduce((count, byte) => count + (byte === 0x5b || byte === 0x7b ? 1 : 0), 0) > JSON_CONTAINERS_MAX) {
+  if (countByte(data, 0x5b) + countByte(data, 0x7b) > JSON_CONTAINERS_MAX) {
     throw malformedError("the file contains too many JSON objects and arrays for a receipt");
   }
   const document = parseJson(data);
@@ -74,6 +74,12 @@ export function parseProof(data, kind) {
     );
   }
   return proof;
+}
+
+function countByte(data, byte) {
+  let count = 0;
+  for (let index = data.indexOf(byte); index >= 0; index = data.indexOf(byte, index + 1)) count++;
+  return count;
 }
 
 /**
