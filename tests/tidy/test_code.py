@@ -64,17 +64,23 @@ def parse_file(path: Path) -> ast.Module:
     return ast.parse(path.read_text("utf-8"))
 
 
+@cache
+def list_nodes(tree: ast.AST) -> list[ast.AST]:
+    return list(ast.walk(tree))
+
+
 @pytest.fixture(scope="module", autouse=True)
 def pause_garbage_collection() -> Iterator[None]:
     """The syntax trees are large and have no cycles, so scanning them is wasted time."""
     gc.disable()
     yield
     parse_file.cache_clear()
+    list_nodes.cache_clear()
     gc.enable()
 
 
 def iter_calls(tree: ast.Module) -> Iterator[tuple[str, int]]:
-    for node in ast.walk(tree):
+    for node in list_nodes(tree):
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Name):
             yield node.func.id, node.lineno
 
@@ -96,7 +102,7 @@ def test_pure_packages_do_not_use_floats() -> None:
     """The proof and decision packages must not use float literals, `float` or true division."""
     violations = []
     for path, tree in iter_sources(*PURE_PACKAGES):
-        for node in ast.walk(tree):
+        for node in list_nodes(tree):
             is_float_literal = isinstance(node, ast.Constant) and isinstance(node.value, float)
             is_true_division = isinstance(node, ast.BinOp | ast.AugAssign) and isinstance(
                 node.op, ast.Div
@@ -114,7 +120,7 @@ def test_production_code_has_no_asserts() -> None:
     violations = [
         f"{path}:{node.lineno}"
         for path, tree in iter_sources(*PACKAGES)
-        for node in ast.walk(tree)
+        for node in list_nodes(tree)
         if isinstance(node, ast.Assert)
     ]
     assert violations == []
@@ -143,7 +149,7 @@ def test_every_module_has_docstring() -> None:
 def count_docstring_lines(tree: ast.AST) -> int:
     return sum(
         node.end_lineno - node.lineno + 1
-        for node in ast.walk(tree)
+        for node in list_nodes(tree)
         if isinstance(node, ast.Expr)
         and isinstance(node.value, ast.Constant)
         and isinstance(node.value.value, str)
@@ -157,10 +163,11 @@ def test_files_and_functions_stay_within_length_limits() -> None:
         lines = len((ROOT / path).read_text("utf-8").splitlines()) - count_docstring_lines(tree)
         if lines > LINES_MAX:
             long_files.append(f"{path}: {lines} lines")
-        for node in ast.walk(tree):
+        for node in list_nodes(tree):
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 length = (node.end_lineno or node.lineno) - node.body[0].lineno + 1
-                length -= count_docstring_lines(node)
+                if length > FUNCTION_LINES_MAX:
+                    length -= count_docstring_lines(node)
                 if length > FUNCTION_LINES_MAX:
                     long_functions.append(f"{path}:{node.lineno} {node.name}: {length} lines")
     assert long_files == []

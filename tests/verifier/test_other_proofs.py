@@ -174,15 +174,24 @@ def test_verifiers_accept_only_canonical_state_proofs(js_verifier: JsVerifier) -
 
 @pytest.mark.long(after=1)
 @pytest.mark.parametrize("name", FILES)
-def test_verifiers_agree_on_every_changed_byte(js_verifier: JsVerifier, name: str) -> None:
-    """Only whitespace in a record file may change without invalidating it."""
+@pytest.mark.parametrize("rotation", range(3))
+def test_verifiers_agree_on_every_changed_byte(
+    js_verifier: JsVerifier, name: str, rotation: int
+) -> None:
+    """Only whitespace in a record file may change without invalidating it.
+
+    Each rotation changes every byte once. Together they apply every mutation to every byte.
+    """
     file, rng = FILES[name], random.Random(name)
     mutations: tuple[Callable[[int], int], ...] = (
         lambda byte: byte ^ 0x20,
         lambda _: rng.choice(b'0123456789abcdef",{}[]: \n\\'),
         lambda byte: byte ^ rng.randrange(1, 256),
     )
-    flips = [(offset, mutate(byte)) for offset, byte in enumerate(file) for mutate in mutations]
+    flips = [
+        (offset, mutations[(offset + rotation) % len(mutations)](byte))
+        for offset, byte in enumerate(file)
+    ]
     flips = [(offset, byte) for offset, byte in flips if file[offset] != byte]
     verifier, is_absence = Verifier(genesis_from_json(GENESIS)), name.endswith("absence")
     mismatches: list[Any] = []
@@ -199,4 +208,4 @@ def test_verifiers_agree_on_every_changed_byte(js_verifier: JsVerifier, name: st
         if python_result != js_result or (python_result[0] is True and not only_whitespace):
             mismatches.append((offset, byte, python_result, js_result))
     assert mismatches == []
-    assert len(flips) > 2 * len(file)
+    assert len(flips) > 0.9 * len(file)
