@@ -3,7 +3,7 @@ of them after the token secret has been replaced. Finds stored payments by `TxId
 """
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -17,8 +17,12 @@ from tallystick.services.database.tables.gateway import MESSAGES, SearchTokens, 
 from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
 from tallystick.services.iso.store import interbank_store
-from tallystick.services.iso.store.search_tokens import compute_search_tokens, compute_text_tokens
-from tallystick.services.iso.store.stored_messages import decrypt_messages
+from tallystick.services.iso.store.search_tokens import (
+    NO_TOKENS,
+    compute_search_tokens,
+    compute_text_tokens,
+)
+from tallystick.services.iso.store.stored_messages import decrypt_intact, decrypt_messages
 from tallystick.services.personal_data.record_kinds import SAMPLE_SIZE, After
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.connections import Database
@@ -49,11 +53,17 @@ class MessageIndexer:
             await asyncio.sleep(CHECK_INTERVAL_S)
 
     async def index_missing(self) -> None:
-        """Index every message that has no tokens. Each batch is committed separately."""
+        """Index every message that has no tokens. Each batch is committed separately.
+
+        The tokens that only status requests need come last, because payments wait for the others.
+        """
         for table in _TABLES:
-            is_unindexed = table.c.transaction_token.is_(None) | table.c.message_token.is_(None)
+            is_unindexed = table.c.transaction_token.is_(None)
             while await self.database.read(_has_rows, table, is_unindexed):
                 await self.database.write(_index_batch, self.vault, table, is_unindexed)
+        for table in _TABLES:
+            while not await self.database.read(is_index_complete, table.c.message_token):
+                await self.database.write(_add_request_tokens, self.vault, table)
 
 
 def recompute_search_tokens(
@@ -131,6 +141,28 @@ def _index_batch(
         values = [{"row_key": key, **pair._asdict()} for key, pair in tokens.items()]
         connection.execute(update(table).where(table.c.key == bindparam("row_key")), values)
     return keys
+
+
+def _add_request_tokens(connection: Connection, vault: Vault, table: Table) -> None:
+    """Write the `InstrId` and `MsgId` tokens of one batch. A corrupt message gets empty ones."""
+
+    def compute_group_tokens(group: Sequence[bytes]) -> list[SearchTokens]:
+        by_key = _compute_tokens(connection, vault, table, list(group))
+        return [by_key.get(key, NO_TOKENS) for key in group]
+
+    query = select(table.c.key).where(table.c.message_token.is_(None)).limit(BATCH_ROWS)
+    keys = list(connection.scalars(query))
+    intact = dict(decrypt_intact(compute_group_tokens, keys))
+    values = [
+        {
+            "row_key": key,
+            "instruction_token": intact.get(key, NO_TOKENS).instruction_token,
+            "message_token": intact.get(key, NO_TOKENS).message_token,
+        }
+        for key in keys
+    ]
+    if values:
+        connection.execute(update(table).where(table.c.key == bindparam("row_key")), values)
 
 
 def _compute_tokens(

@@ -2,7 +2,7 @@
 
 import re
 
-from sqlalchemy import update
+from sqlalchemy import select, update
 
 from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.inquiries import payment_search
@@ -10,6 +10,7 @@ from tallystick.services.iso.inquiries.payment_finder import FoundPayment
 from tallystick.services.iso.inquiries.received_statuses import DIRECTION_NEEDED
 from tallystick.services.iso.inquiries.requested_statuses import UNKNOWN
 from tallystick.services.iso.messages.payment_status import Verdict
+from tallystick.services.iso.store.message_index import MessageIndexer
 from tests.books.ledgers import BIRCH
 from tests.unit.network.iso20022.samples import UETR, agent_xml, sample_document, to_sepa
 from tests.unit.services.iso.delivery import offered_payments
@@ -56,6 +57,21 @@ async def test_received_payment_is_found_by_each_id_unless_it_is_withheld(banks,
     forget_tokens = update(PASSED).values(transaction_token=None)
     await birch.database.write(lambda connection: connection.execute(forget_tokens).rowcount)
     assert "indexing" in (await request_status(birch, by_transaction_id)).text
+
+
+async def test_corrupt_message_does_not_stop_the_indexing_after_an_upgrade(banks):
+    def damage_store(connection):
+        connection.execute(update(PASSED).values(instruction_token=None, message_token=None))
+        is_corrupt = PASSED.c.key == corrupt.key.raw
+        sealed = connection.scalar(select(PASSED.c.sealed).where(is_corrupt))
+        connection.execute(update(PASSED).where(is_corrupt).values(sealed=sealed[:-16] + bytes(16)))
+
+    birch, corrupt = banks[1], await receive_payment(banks, "T-1")
+    await receive_payment(banks, "T-2")
+    await birch.database.write(damage_store)
+    request = re.sub("<Orgnl(InstrId|EndToEndId|UETR)>.*?</Orgnl\\1>", "", REQUEST)
+    await MessageIndexer(birch.database, birch.vault).index_missing()
+    assert (await request_status(birch, request.replace("M-0", "M-1"))).status == "ACSC"
 
 
 async def test_incoming_payment_never_answers_for_an_outgoing_one_with_its_ids(banks):
