@@ -15,6 +15,7 @@ import structlog
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.status_writer import parse_status
+from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions.codec import decode
@@ -34,7 +35,7 @@ from tallystick.services.iso.messages.payment_status import (
     SETTLED,
     Verdict,
 )
-from tallystick.services.iso.messages.transaction_ids import lacks_uetr
+from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
 from tallystick.services.iso.payment.ledger_status import Candidate
 from tallystick.services.iso.payment.payment_lookup import may_bank_have_paid
 from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
@@ -46,6 +47,8 @@ from tallystick.services.iso.status.comparison import (
     Rival,
     compare_message,
     correct_duplicate_status,
+    defers_to_id,
+    get_id_status,
 )
 from tallystick.services.iso.status.lookups import (
     Lookup,
@@ -132,6 +135,7 @@ class StoredStatuses:
         row, message = payment
         # A payment with a UETR may have made no claim, and a signed message skips the claims.
         may_be_paid = lacks_uetr(message) or row.signed is not None
+        may_be_paid = may_be_paid or await self._may_have_used_derived_id(message)
         if not may_be_paid:
             account = self.ledger.wallet.account
             try:
@@ -144,6 +148,14 @@ class StoredStatuses:
         if (verdict := correct_duplicate_status(evidence, may_be_paid)) is None:
             return None
         return (await self.processor.withhold([payment], {row.number: verdict}))[row.number]
+
+    async def _may_have_used_derived_id(self, message: Message) -> bool:
+        """Return whether the form without a UETR may have been paid or refunded without a claim."""
+        if (uetr := derive_transaction_uetr(message.content)) is None:
+            return False
+        id_ = derive_payment_id(message.name, uetr)
+        lookup = (await self.ledger.before.look_up([id_]))[id_]
+        return not isinstance(lookup, Unused) and not defers_to_id(get_id_status(lookup))
 
     async def _fetch_statuses(
         self, payments: Sequence[PaymentWithRow], stored: StatusesByMessage

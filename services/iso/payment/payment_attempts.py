@@ -285,6 +285,8 @@ def _hides_attempt(lookup: Lookup, id_: bytes, row: message_store.MessageRow) ->
     """Return whether a message must wait for a better lookup of an attempt. One whose block is lost
     counts as the last attempt, unless the message has already passed it.
     """
-    if isinstance(lookup, Remembered):
-        return row.key != id_ and row.key in list_attempt_ids(id_)
-    return isinstance(lookup, Unknown)
+    if not isinstance(lookup, Remembered):
+        return isinstance(lookup, Unknown)
+    if row.key == id_:  # a rejection from an earlier lookup may have been followed by an attempt
+        return row.is_resolved_as_paid is None
+    return row.key > id_ and row.key in list_attempt_ids(id_)

@@ -243,8 +243,9 @@ def correct_duplicate_status(evidence: Evidence, may_be_paid_elsewhere: bool) ->
     """
     if Refusal.decode_note(get_note(evidence.lookup)) != DUPLICATE_UETR:
         return None
-    is_unpaid = not may_be_paid_elsewhere or evidence.is_resolved_as_paid is False
-    return NEITHER_PAID if is_unpaid else None
+    resolution = evidence.is_resolved_as_paid
+    may_be_paid = may_be_paid_elsewhere if resolution is None else resolution
+    return None if may_be_paid else NEITHER_PAID
 
 
 def _find_settled_status(lookup: Lookup) -> Verdict | None:

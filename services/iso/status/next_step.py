@@ -143,7 +143,8 @@ def decide_next_step(facts: Facts) -> Step:
     """Return the next step for a payment message."""
     step = _decide_with_id(facts) if facts.holder is Holder.SELF else _decide_without_id(facts)
     is_resolved = facts.evidence.is_resolved_as_paid is not None
-    if is_resolved and isinstance(step, Answer) and step.verdict.is_unverifiable:
+    is_unproven = isinstance(step, Answer) and step.verdict.is_unverifiable
+    if is_resolved and (is_unproven or step is Action.PAY):
         return _decide_without_claim(facts.evidence)
     return step
 
