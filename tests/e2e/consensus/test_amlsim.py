@@ -128,7 +128,8 @@ class GraphReplayer:
         return self._count.to_bytes(32, "big")
 
     async def open(self, tier: int) -> None:
-        async def open_bank_accounts(bank: str) -> None:
+        # One bank at a time: signing blocks the loop, and would let a TLS handshake time out.
+        for bank in self.banks:
             root = load_root_signer(self.network, bank)
             key = self.signers[bank].key
             names = [name for name, owner_bank in self.bank_of.items() if owner_bank == bank]
@@ -141,8 +142,6 @@ class GraphReplayer:
                 name: AccountId(outcome.opened)
                 for name, outcome in zip(names, outcomes, strict=True)
             }
-
-        await asyncio.gather(*(open_bank_accounts(bank) for bank in self.banks))
 
     async def fund(self, opening: dict[str, int]) -> None:
         issuer = load_root_signer(self.network, "central-bank")
