@@ -20,7 +20,7 @@ import { deriveAttemptId, parseUnverifiedRequest, readRequest, unsignedBadgeErro
 import { buildInstruction, isPaymentOfRequest } from "./request_terms.js";
 import { RootKeys } from "./root_keys.js";
 import { ServerClient } from "./server_client.js";
-import { createLocalSigner, createWitness, getSignerPublicKey } from "./signer.js";
+import { createLocalSigner, createWitness, getSignerPublicKey, parseSecret } from "./signer.js";
 import { isSplitSignedByPayee, unsignedSplitError } from "./split_signer.js";
 import { OutcomeUnknown } from "./unknown.js";
 import { deriveNetwork } from "./verify.js";
@@ -56,7 +56,7 @@ export class Network {
     this.onTrustChange = onTrustChange;
     this.nodes = nodes;
     this.books = books;
-    this.secret = typeof secret === "string" ? fromHex(secret.replace(/^0x/, "")) : secret;
+    this.secret = secret && typeof secret === "string" ? parseSecret(secret) : secret;
     this.#signer = secret ? createLocalSigner(this.secret) : signer;
     this.key = getSignerPublicKey(this.#signer);
     this.account = account?.replace(/^0x/, "").toLowerCase() ?? deriveRootAccount(this.network, this.key);

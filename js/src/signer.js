@@ -10,6 +10,13 @@ import { Refused } from "./refused.js";
 const { Point, Signature } = secp256k1;
 const SUITE_SECP256K1_EIP712 = 0n;
 
+/** Returns the bytes of a secret key in hex. A typing error must not select another key. */
+export function parseSecret(text) {
+  const match = /^(?:0x)?([0-9a-f]{64})$/i.exec(text.trim());
+  if (!match) throw new Refused("BAD_FIELD", "`secret` must be 64 hex digits");
+  return fromHex(match[1]);
+}
+
 /** Returns the signer hook for a secret key. */
 export const createLocalSigner = (secret) => ({
   publicKey: secp256k1.getPublicKey(secret, true),

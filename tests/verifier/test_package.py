@@ -107,6 +107,29 @@ def test_requests_report_newest_level_in_node_and_browser(
     assert headers.keys() <= {"Accept", "Authorization", "Content-Type"}
 
 
+SECRET_SCRIPT = """
+import { readFileSync } from "node:fs";
+import { Network } from "tallystick";
+const genesis = readFileSync("tallystick-demo/genesis.json", "utf8");
+for (const secret of process.argv.slice(2)) {
+  try {
+    console.log(new Network({ genesis, nodes: [], secret }).account);
+  } catch (error) {
+    console.log(error.code);
+  }
+}
+"""
+
+
+@pytest.mark.usefixtures("network")
+def test_mistyped_secret_is_refused(app: Path) -> None:
+    (app / "secret.js").write_text(SECRET_SCRIPT)
+    secrets = "1a" * 32, f" 0x{'1A' * 32}\r\n", "1a" * 31 + "1O", "1a" * 32 + "1"
+    account, *others = run_command("node", "secret.js", *secrets, folder=app).split()
+    assert len(account) == 40
+    assert others == [account, "BAD_FIELD", "BAD_FIELD"]
+
+
 RETRY_SCRIPT = """
 import { open, Refused } from "tallystick";
 const poor = await open("tallystick-demo", { as: "bank-c" });
