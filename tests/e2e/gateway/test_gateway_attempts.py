@@ -306,6 +306,18 @@ async def test_recorded_am05_is_corrected_only_if_no_account_has_paid(net, new_g
         assert b">AM05<" in await inquiries.build_status_report(paid, None)
 
 
+async def test_stored_rejection_is_confirmed_without_a_receipt(
+    net, new_gateway_dir, uetr, monkeypatch
+):
+    async with run_gateway(new_gateway_dir(), books=net.folder / "books" / "books.toml") as hub:
+        inquiries = hub.gateway.worker._parts.inquiries
+        books, wallet = inquiries.reporter.books, inquiries.ledger.wallet
+        assert await hub.answers(payment_on(uetr, 0)) == ["RJCT RC04"]
+        await wait_until_async(lambda: wait_for_ledger_height(books, wallet))
+        monkeypatch.delattr(type(wallet.used_ids), "outcome_ever")
+        assert b">RC04<" in await inquiries.build_status_report(uetr, None)
+
+
 async def test_status_request_finds_a_payment_by_each_id_and_never_for_a_recall(
     new_gateway_dir, txid, uetr
 ):
