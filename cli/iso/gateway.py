@@ -281,7 +281,9 @@ def resolve_message(
     """List the messages whose status the gateway cannot prove, or record whether one was paid.
 
     Check the account statement and your payment hub's records first. The gateway then sends the
-    final status. A resolution cannot be changed, moves no money and never overrides other evidence.
+    final status. A resolution cannot be changed, and is recorded in the bank's access log. A wrong
+    --not-paid can make your hub refund a payment that settled under another id or from another
+    account.
     """
     if is_paid is None:
         messages = _run_with_gateway(config, lambda admin: admin.list_unresolved_messages(uetr))

@@ -11,11 +11,18 @@ from sqlalchemy import Connection, case, func, select, update
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.proofs.uetr_ids import derive_attempt_id
 from tallystick.network.wire.errors import bad_field_error
+from tallystick.services.database.store.access_log import (
+    OPERATOR_AUTHOR,
+    Access,
+    AccessAction,
+    append_access_log_entry,
+)
 from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES, State
 from tallystick.services.iso.messages.message_ids import derive_message_key, response_message_id
 from tallystick.services.iso.messages.payment_status import DUPLICATE_UETR, REJECTED
-from tallystick.services.iso.store.message_numbers import is_message
+from tallystick.services.iso.store.message_numbers import get_row_number, is_message
 from tallystick.services.iso.store.message_store import MessageRow, find_messages
+from tallystick.services.iso.store.store_ownership import owner
 
 BACKLOG_MS_MAX: Final = 7 * 86_400_000
 """How long the worker looks for a message's evidence. After that, it awaits a resolution."""
@@ -59,11 +66,14 @@ def list_unresolved_messages(connection: Connection, ids: Sequence[bytes] = ()) 
 def record_resolution(connection: Connection, row: MessageRow, is_paid: bool, now_ms: int) -> None:
     """Record whether a message was paid, and make it and the others with its id due.
 
+    The same transaction appends the resolution to the bank's access log.
+
     Raises:
         Refused: It is resolved already, or another message with its id is resolved as paid.
     """
     id_ = connection.scalar(select(MESSAGES.c.unproven_id).where(is_message(row.number)))
     id_ = id_ or derive_attempt_id(row.key, 1)
+    _log_resolution(connection, row, id_, is_paid, now_ms)  # writers lock the log before any row
     rivals = select(MESSAGES.c.is_resolved_as_paid).where(MESSAGES.c.unproven_id == id_)
     resolutions = connection.scalars(rivals.order_by(MESSAGES.c.number).with_for_update()).all()
     if is_paid and any(resolutions):
@@ -74,3 +84,14 @@ def record_resolution(connection: Connection, row: MessageRow, is_paid: bool, no
         raise bad_field_error("the message has just been resolved or erased")
     waiting = update(MESSAGES).where(MESSAGES.c.unproven_id == id_, _IS_OPEN)
     connection.execute(waiting.values(unproven_ms=now_ms, due_ms=now_ms))
+
+
+def _log_resolution(
+    connection: Connection, row: MessageRow, id_: bytes, is_paid: bool, now_ms: int
+) -> None:
+    if (gateway := owner(connection)) is None:
+        raise bad_field_error("the store belongs to no bank yet; start the gateway first")
+    outcome = "paid" if is_paid else "not paid"
+    subject = f"payment {id_.hex()}, message {get_row_number(row.number)}: resolved as {outcome}"
+    access = Access(gateway.bank, now_ms, OPERATOR_AUTHOR, AccessAction.DECISION, subject)
+    append_access_log_entry(connection, access)

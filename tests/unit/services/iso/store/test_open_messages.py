@@ -1,10 +1,16 @@
 """Neither status requests nor messages without evidence make the worker read its backlog."""
 
-from sqlalchemy import create_engine, event
+import pytest
+from sqlalchemy import create_engine, event, select
 
+from tallystick.network.wire.errors import Refused
 from tallystick.services.database.migration_runner import migrate
+from tallystick.services.database.tables.cases import ACCESS_LOG
+from tallystick.services.iso.identity import Identity
+from tallystick.services.iso.store.message_numbers import get_row_number
 from tallystick.services.iso.store.message_queries import Traffic
 from tallystick.services.iso.store.message_store import read_due_messages
+from tallystick.services.iso.store.store_ownership import acquire
 from tallystick.services.iso.store.unproven_messages import (
     BACKLOG_MS_MAX,
     list_unresolved_messages,
@@ -29,7 +35,9 @@ def test_status_lane_reads_only_status_requests():
     assert "iso_messages_requests" in str(plan)
 
 
-async def test_unproven_message_is_due_until_the_limit_and_after_a_resolution(tmp_path, database):
+async def test_unproven_message_is_due_until_the_limit_and_after_a_logged_resolution(
+    tmp_path, database
+):
     async with running_gateway(tmp_path, database) as gateway:
         store, now_ms = gateway.database, gateway.now_ms
         payments = (await gateway.intake.ingest_request(sample_document().encode())).messages
@@ -37,7 +45,14 @@ async def test_unproven_message_is_due_until_the_limit_and_after_a_resolution(tm
             await store.write(record_unproven, payments, now_ms + age_ms)
             assert len(await store.read(read_due_messages, now_ms + BACKLOG_MS_MAX, 9)) == count
         (row,) = await store.read(list_unresolved_messages)
+        await store.write(acquire, Identity(7, bytes(20)), (), b"", now_ms)
         await store.write(record_resolution, row, False, now_ms)
+        with pytest.raises(Refused, match="just been resolved"):
+            await store.write(record_resolution, row, True, now_ms)
+        entry = await store.read(lambda connection: connection.execute(select(ACCESS_LOG)).one())
+        assert (entry.institution, entry.author, entry.action) == (7, "operator", "decision")
+        number = get_row_number(row.number)
+        assert entry.subject == f"payment {row.key.hex()}, message {number}: resolved as not paid"
         await store.write(record_unproven, payments, now_ms + BACKLOG_MS_MAX)  # a stale pass
         (row,) = await store.read(read_due_messages, now_ms, 9)
         assert row.is_resolved_as_paid is False
