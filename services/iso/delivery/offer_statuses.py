@@ -171,7 +171,7 @@ class OfferStatuses:
         if not original.ids.uetr:  # the payment may have one
             keys += self._find_by_transaction_id(snapshot.connection, original)
         stored = offer_store.fetch_offers(snapshot.connection, keys).values()
-        offers = [offer for offer in stored if offer.status or offer.ended_ms is None]
+        offers = [offer for offer in stored if not offer.has_ended_without_status]
         if matches := [offer for offer in offers if offer.deadline_ms == deadline_ms]:
             if not original.ids.uetr and len({offer.uetr for offer in matches}) > 1:
                 return Verdict(PENDING, None, "Several payments have this TxId. Give the UETR.")

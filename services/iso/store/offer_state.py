@@ -70,6 +70,11 @@ class Offer(NamedTuple):
         return self.state in (OfferState.OFFERED, OfferState.UNPROVEN)
 
     @property
+    def has_ended_without_status(self) -> bool:
+        """Whether it has ended with nothing to report to the hub, not even ACWP."""
+        return self.state in (OfferState.UNPROVEN, OfferState.CLOSED) and self.status is None
+
+    @property
     def was_accepted(self) -> bool:
         """Whether the hub has accepted the offer, whatever followed."""
         return self.answered_ms is not None and not self.refusal
