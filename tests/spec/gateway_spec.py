@@ -28,7 +28,7 @@ from tallystick.services.iso.payment.fingerprints import (
     compute_fingerprints,
     list_equivalent_fingerprints,
 )
-from tallystick.services.iso.status import claims, comparison, next_step
+from tallystick.services.iso.status import attempts, claims, comparison, next_step
 from tallystick.services.iso.status.claims import Claimant, DeclaredFacts, MustClaim, Standing
 from tallystick.services.iso.status.comparison import Confirmation, Evidence, Rival
 from tallystick.services.iso.status.lookups import (
@@ -220,15 +220,15 @@ class Observer:
 
     def find_attempt(self, row: Row) -> bytes | MissedDate:
         """Return the id of a message's attempt, or the marker that must be submitted first."""
-        id_ = row.id or derive_ids(row.order).own
+        id_ = attempts.find_earliest_attempt(build_message(row.order), row.id)
         while comparison.get_id_status(self.look_up(id_)).has_missed_date:
-            if (marker := self.world.find_transaction(MissedDate.derive_id(id_))) is None:
+            if (marker := self.look_up(MissedDate.derive_id(id_))) == Unused():
                 holder = self.world.find_holder(id_) or row
                 return MissedDate(id_, value_date(build_message(holder.order)))
-            day = MissedDate.decode_note(marker.note)
-            if not (next_id := next_step.find_later_attempt(id_, build_message(row.order), day)):
+            step = attempts.follow_attempt(id_, build_message(row.order), self.look_up(id_), marker)
+            if not isinstance(step, bytes):
                 break
-            id_ = next_id
+            id_ = step
         return id_
 
     def gather_facts(self, row: Row) -> Facts | TransactionClaim | MissedDate:

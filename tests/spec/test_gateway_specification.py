@@ -72,6 +72,7 @@ def list_cases():
 
 
 def list_long_cases():
+    yield "later-date", "uetr", "marker", "queue forget"
     for proof in "both", "none":
         yield "later-date", "uetr", proof, "queue restore"
         yield "reused-uetr", "uetr", proof, "hold restore"

@@ -44,11 +44,10 @@ from tallystick.services.iso.payment.step_plan import plan_steps
 from tallystick.services.iso.status.comparison import (
     Evidence,
     Match,
+    OtherUses,
     Rival,
     compare_message,
     correct_duplicate_status,
-    defers_to_id,
-    get_id_status,
 )
 from tallystick.services.iso.status.lookups import (
     Lookup,
@@ -133,29 +132,30 @@ class StoredStatuses:
     async def correct_duplicate(self, payment: PaymentWithRow, lookup: Lookup) -> Verdict | None:
         """Return a rejection if a message that no claim contests has an AM05 without a payment."""
         row, message = payment
-        # A payment with a UETR may have made no claim, and a signed message skips the claims.
-        may_be_paid = lacks_uetr(message) or row.signed is not None
-        may_be_paid = may_be_paid or await self._may_have_used_derived_id(message)
-        if not may_be_paid:
-            account = self.ledger.wallet.account
-            try:
-                may_be_paid = await self.books.run_query(
-                    may_bank_have_paid, self.bank, account, row.key
-                )
-            except Refused:  # the books are not ready
-                return None
+        account = self.ledger.wallet.account
+        try:
+            may_be_paid = await self.books.run_query(
+                may_bank_have_paid, self.bank, account, row.key
+            )
+        except Refused:  # the books are not ready
+            return None
+        uses = OtherUses(
+            # A payment with a UETR may have made no claim, and a signed message skips the claims.
+            may_have_unclaimed_form=lacks_uetr(message) or row.signed is not None,
+            derived=await self._look_up_derived_id(message),
+            may_bank_have_paid=may_be_paid,
+        )
         evidence = Evidence(lookup, is_resolved_as_paid=row.is_resolved_as_paid)
-        if (verdict := correct_duplicate_status(evidence, may_be_paid)) is None:
+        if (verdict := correct_duplicate_status(evidence, uses)) is None:
             return None
         return (await self.processor.withhold([payment], {row.number: verdict}))[row.number]
 
-    async def _may_have_used_derived_id(self, message: Message) -> bool:
-        """Return whether the form without a UETR may have been paid or refunded without a claim."""
+    async def _look_up_derived_id(self, message: Message) -> Lookup:
+        """Look up the message's form without a UETR, which needs a `TxId`."""
         if (uetr := derive_transaction_uetr(message.content)) is None:
-            return False
+            return Unused()
         id_ = derive_payment_id(message.name, uetr)
-        lookup = (await self.ledger.before.look_up([id_]))[id_]
-        return not isinstance(lookup, Unused) and not defers_to_id(get_id_status(lookup))
+        return (await self.ledger.before.look_up([id_]))[id_]
 
     async def _fetch_statuses(
         self, payments: Sequence[PaymentWithRow], stored: StatusesByMessage

@@ -13,13 +13,11 @@ stays with its own attempt after a restore, and is never mistaken for the next o
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import date
 from typing import Final, NamedTuple
 
 from sqlalchemy import Connection
 
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.proofs.uetr_ids import list_attempt_ids
 from tallystick.services.database.store.payment_traces import copy_trace
 from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.messages.execution_dates import value_date
@@ -38,10 +36,16 @@ from tallystick.services.iso.payment.payment_routes import PaymentWithRow, Statu
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.step_plan import StepPlan, plan_steps
 from tallystick.services.iso.payment.transaction_claims import TransactionClaims
+from tallystick.services.iso.status.attempts import (
+    confirm_rejection,
+    find_earliest_attempt,
+    follow_attempt,
+)
 from tallystick.services.iso.status.claims import Standing, classify_claim
 from tallystick.services.iso.status.comparison import Evidence, Rival, get_id_status
-from tallystick.services.iso.status.lookups import Lookup, Remembered, Unknown, Unused
-from tallystick.services.iso.status.next_step import Action, Facts, Holder, find_later_attempt
+from tallystick.services.iso.status.lookups import Foreign, Lookup, Unavailable, Unused
+from tallystick.services.iso.status.markers import MissedDate
+from tallystick.services.iso.status.next_step import Action, Facts, Holder
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.stored_messages import decrypt_messages
 from tallystick.services.personal_data.vault import Vault
@@ -106,7 +110,13 @@ class PaymentAttempts:
             if (attempt := attempts.get(row.number)) is None:
                 continue
             if attempt.id == row.key:
-                result.rejections[row.number] = rejections[row.number]
+                status = confirm_rejection(
+                    rejections[row.number], attempt.lookup, row.is_resolved_as_paid
+                )
+                if status.is_final:
+                    result.rejections[row.number] = status
+                elif status.is_unverifiable:
+                    result.unproven.append((row, message))
             elif attempt.holder is not None and attempt.holder.number == row.number:
                 continue  # another instance has moved it
             elif attempt.holder is None or await self._assign_conflict_key(
@@ -182,7 +192,9 @@ class PaymentAttempts:
         It is the first attempt that has not missed a value date before the message's own.
         """
         attempts: dict[int, Attempt] = {}
-        candidates = [(derive_message_key(message), row, message) for row, message in payments]
+        candidates = [
+            (find_earliest_attempt(message, row.key), row, message) for row, message in payments
+        ]
         while candidates:
             messages = {id_: message for id_, _, message in reversed(candidates)}
             holders = await self._database.read(message_store.find_messages, messages)
@@ -192,22 +204,21 @@ class PaymentAttempts:
                 for id_ in messages
                 if get_id_status(lookups[id_]).has_missed_date
             }
-            dates = await self._record_missed_value_dates(missed, holders)
+            markers = await self._record_missed_value_dates(missed, holders)
             next_candidates = []
             for id_, row, message in candidates:
-                if _hides_attempt(lookups[id_], id_, row) or (id_ in missed and id_ not in dates):
-                    continue
-                if next_id := find_later_attempt(id_, message, dates.get(id_)):
-                    next_candidates.append((next_id, row, message))
-                else:
-                    attempts[row.number] = Attempt(id_, holders.get(id_), lookups[id_])
+                step = follow_attempt(id_, message, lookups[id_], markers.get(id_, Unused()))
+                if isinstance(step, bytes):
+                    next_candidates.append((step, row, message))
+                elif not isinstance(step, Unavailable | Foreign):
+                    attempts[row.number] = Attempt(id_, holders.get(id_), step)
             candidates = next_candidates
         return attempts
 
     async def _record_missed_value_dates(
         self, missed: Mapping[bytes, Message], holders: Mapping[bytes, message_store.MessageRow]
-    ) -> dict[bytes, date]:
-        """Record the value dates of rejected attempts, and return the dates that the ledger has.
+    ) -> dict[bytes, Lookup]:
+        """Record the value dates of rejected attempts, and return each attempt's marker.
 
         The date is that of the attempt's stored message. Without one, the message in `missed` is
         taken for the rejected one, which can never lead to a payment.
@@ -217,7 +228,9 @@ class PaymentAttempts:
         for row, message in zip(rows, await self._decrypt_messages(rows), strict=True):
             if message is not None:
                 dates[row.key] = value_date(message)
-        return await self._refusals.record_missed_dates(dates)
+        markers = [MissedDate(id_, day) for id_, day in dates.items()]
+        lookups = await self._refusals.reserve_unused_ids(markers)
+        return {marker.payment_id: lookups[marker.id] for marker in markers}
 
     async def _assign_conflict_key(
         self,
@@ -279,14 +292,3 @@ class PaymentAttempts:
     ) -> list[Message | None]:
         pairs = [(row.people, row.sealed) for row in rows]
         return await asyncio.to_thread(decrypt_messages, self._vault, pairs)
-
-
-def _hides_attempt(lookup: Lookup, id_: bytes, row: message_store.MessageRow) -> bool:
-    """Return whether a message must wait for a better lookup of an attempt. One whose block is lost
-    counts as the last attempt, unless the message has already passed it.
-    """
-    if not isinstance(lookup, Remembered):
-        return isinstance(lookup, Unknown)
-    if row.key == id_:  # a rejection from an earlier lookup may have been followed by an attempt
-        return row.is_resolved_as_paid is None
-    return row.key > id_ and row.key in list_attempt_ids(id_)

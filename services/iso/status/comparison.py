@@ -99,6 +99,17 @@ class Evidence:
     """What an operator has found in the bank's other records, if anything."""
 
 
+class OtherUses(NamedTuple):
+    """Where else a message may have been paid, if the gateway's account has refused its id."""
+
+    may_have_unclaimed_form: bool
+    """Whether it may have been paid in a form that no claim reveals."""
+    derived: Lookup
+    """The lookup of the id that it has without its UETR."""
+    may_bank_have_paid: bool
+    """Whether any account of the bank may have paid an attempt."""
+
+
 class Comparison(NamedTuple):
     """The result for a message, and the status that follows from it."""
 
@@ -235,16 +246,18 @@ def find_inquiry_status(
     return None
 
 
-def correct_duplicate_status(evidence: Evidence, may_be_paid_elsewhere: bool) -> Verdict | None:
+def correct_duplicate_status(evidence: Evidence, uses: OtherUses) -> Verdict | None:
     """Return the answer to a status request for an id whose recorded AM05 points to no payment.
 
-    The marker proves that the gateway's account has not paid the id. `may_be_paid_elsewhere` says
-    whether another account, or the message's other form, may have been used instead.
+    The marker proves that the gateway's account has not paid the id. A rejection of the derived id
+    also counts as a use, because the hub may have refunded it.
     """
     if Refusal.decode_note(get_note(evidence.lookup)) != DUPLICATE_UETR:
         return None
-    resolution = evidence.is_resolved_as_paid
-    may_be_paid = may_be_paid_elsewhere if resolution is None else resolution
+    may_be_paid = evidence.is_resolved_as_paid
+    if may_be_paid is None:
+        is_unused = isinstance(uses.derived, Unused) or defers_to_id(get_id_status(uses.derived))
+        may_be_paid = uses.may_have_unclaimed_form or uses.may_bank_have_paid or not is_unused
     return None if may_be_paid else NEITHER_PAID
 
 

@@ -6,14 +6,9 @@ one message per key.
 """
 
 from dataclasses import dataclass, replace
-from datetime import date
 from enum import Enum, auto
 from typing import Final, NamedTuple, TypeAlias
 
-from tallystick.network.iso20022.messages import Message
-from tallystick.network.proofs.uetr_ids import next_attempt_id
-from tallystick.services.iso.messages.execution_dates import value_date
-from tallystick.services.iso.messages.message_ids import get_uetr
 from tallystick.services.iso.messages.payment_status import (
     PENDING,
     REJECTED,
@@ -147,12 +142,6 @@ def decide_next_step(facts: Facts) -> Step:
     if is_resolved and (is_unproven or step is Action.PAY):
         return _decide_without_claim(facts.evidence)
     return step
-
-
-def find_later_attempt(id_: bytes, message: Message, missed_date: date | None) -> bytes | None:
-    """Return the next attempt's id if attempt `id_` has missed a date before the message's own."""
-    is_later = missed_date is not None and value_date(message) > missed_date
-    return next_attempt_id(id_) if is_later and get_uetr(message) else None
 
 
 def _decide_without_claim(evidence: Evidence) -> Step:

@@ -22,6 +22,8 @@ from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.payment.transaction_claims import TransactionClaims
 from tallystick.services.iso.reports.message_source import GatewayMessages
 from tallystick.services.iso.status.comparison import REUSED_UETR
+from tallystick.services.iso.status.lookups import Unavailable
+from tallystick.services.iso.status.markers import MissedDate
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.message_index import MessageIndexer
 from tallystick.services.iso.store.store_ownership import owner
@@ -160,12 +162,15 @@ async def test_new_value_date_is_a_retry_only_after_missed_date(net, new_gateway
 async def test_missed_value_date_is_reported_only_after_it_is_recorded(
     net, new_gateway_dir, uetr, monkeypatch
 ):
-    async def record_nothing(self, dates):
-        return {}
+    async def record_no_date(self, markers, account=None):
+        failed = {item.id: Unavailable("") for item in markers if isinstance(item, MissedDate)}
+        others = [item for item in markers if item.id not in failed]
+        return failed | await reserve_unused_ids(self, others, account)
 
+    reserve_unused_ids = RefusalRecorder.reserve_unused_ids
     async with run_gateway(new_gateway_dir()) as hub:
         with monkeypatch.context() as patch:
-            patch.setattr(RefusalRecorder, "record_missed_dates", record_nothing)
+            patch.setattr(RefusalRecorder, "reserve_unused_ids", record_no_date)
             assert await hub.answers(payment_on(uetr, -1), payment_on(uetr, 0)) == ["PDNG", "PDNG"]
         assert await hub.process_messages() == ["ACSC", "RJCT TM01"]
 

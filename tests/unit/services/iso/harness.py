@@ -8,7 +8,7 @@ import asyncio
 import uuid
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from datetime import UTC, date, tzinfo
+from datetime import UTC, tzinfo
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -28,7 +28,7 @@ from tallystick.services.iso.payment.ledger_status import LedgerStatus
 from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
 from tallystick.services.iso.status.lookups import Lookup, MarkerUse, Unused
-from tallystick.services.iso.status.markers import Refusal
+from tallystick.services.iso.status.markers import Marker, Refusal
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.worker import CLAIM_MS, GatewayWorker, WorkerDependencies
 from tallystick.services.personal_data.tables import pair_with_key_database
@@ -69,8 +69,8 @@ class UnusedIds:
     async def look_up(self, ids: Sequence[bytes]) -> dict[bytes, Lookup]:
         return dict.fromkeys(ids, Unused())
 
-    async def record_missed_dates(self, dates: Mapping[bytes, date]) -> dict[bytes, date]:
-        return dict(dates)
+    async def reserve_unused_ids(self, markers: Sequence[Marker]) -> dict[bytes, Lookup]:
+        return {marker.id: MarkerUse(marker.note) for marker in markers}
 
     async def reject_unused_ids(self, refusals: Mapping[bytes, Verdict]) -> dict[bytes, Lookup]:
         return {

@@ -1,6 +1,7 @@
 """Lost evidence leads neither to a second payment nor to the refund of a paid one."""
 
-from unittest.mock import AsyncMock
+from datetime import date
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
@@ -8,10 +9,17 @@ from tallystick.network.proofs.uetr_ids import derive_attempt_id
 from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.inquiries.stored_statuses import StoredStatuses
 from tallystick.services.iso.messages.message_ids import derive_message_key
-from tallystick.services.iso.payment.payment_attempts import _hides_attempt
+from tallystick.services.iso.messages.payment_status import Verdict
+from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
 from tallystick.services.iso.status.comparison import NEITHER_PAID, Evidence
-from tallystick.services.iso.status.lookups import MarkerUse, Remembered, Unavailable, Unused
-from tallystick.services.iso.status.markers import Refusal
+from tallystick.services.iso.status.lookups import (
+    MarkerUse,
+    PaymentUse,
+    Remembered,
+    Unavailable,
+    Unused,
+)
+from tallystick.services.iso.status.markers import MissedDate, Refusal
 from tallystick.services.iso.status.next_step import Facts, Refuse, decide_next_step
 from tallystick.services.iso.store.message_store import MessageRow
 from tests.unit.network.iso20022.samples import parse_single_message, sample_document
@@ -21,6 +29,7 @@ MESSAGE = parse_single_message(
 )
 KEY = derive_message_key(MESSAGE)
 DUPLICATE = MarkerUse(Refusal(KEY, "AM05").note)
+LOST, MISSED_DATE = Remembered(False, ""), Verdict("RJCT", "ED05")
 
 
 def build_row(key: bytes, is_paid: bool | None) -> MessageRow:
@@ -59,11 +68,21 @@ def test_resolved_message_is_not_paid_when_its_claim_becomes_readable(is_paid, r
 
 
 @pytest.mark.parametrize(
-    ("stored_attempt", "is_paid", "must_wait"),
-    [(1, None, False), (2, None, True), (2, True, False), (3, None, True)],
+    ("date_marker", "is_paid", "reasons"),
+    [
+        (MarkerUse(MissedDate(KEY, date(2099, 1, 1)).note), None, ["ED05"]),
+        (LOST, None, []),
+        (LOST, False, ["ED05"]),
+        (LOST, True, ["AM05"]),
+    ],
 )
-def test_message_reaches_a_lost_attempt_but_ends_there_only_if_resolved(
-    stored_attempt, is_paid, must_wait
-):
-    row = build_row(derive_attempt_id(KEY, stored_attempt), is_paid)
-    assert _hides_attempt(Remembered(False, ""), derive_attempt_id(KEY, 2), row) == must_wait
+async def test_missed_attempt_after_a_lost_one_is_rejected_or_listed(date_marker, is_paid, reasons):
+    row = build_row(derive_attempt_id(KEY, 2), is_paid)
+    ledger, refusals, database = AsyncMock(), AsyncMock(), AsyncMock()
+    ledger.look_up.return_value = {KEY: LOST, row.key: PaymentUse(MISSED_DATE)}
+    refusals.reserve_unused_ids.return_value = {MissedDate.derive_id(row.key): date_marker}
+    database.read.return_value = {}
+    attempts = PaymentAttempts(ledger, refusals, database, MagicMock(), AsyncMock(), None)
+    result = await attempts.assign([(row, MESSAGE)], {row.number: MISSED_DATE})
+    assert [status.reason for status in result.rejections.values()] == reasons
+    assert result.unproven == ([] if reasons else [(row, MESSAGE)])

@@ -1,0 +1,58 @@
+"""Decides which attempt of a payment a message belongs to, and whether its rejection is final.
+
+`payment.payment_attempts` looks up the attempts and the markers of their missed dates.
+"""
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.proofs.uetr_ids import list_attempt_ids, next_attempt_id
+from tallystick.services.iso.messages.execution_dates import value_date
+from tallystick.services.iso.messages.message_ids import derive_message_key, get_uetr
+from tallystick.services.iso.messages.payment_status import Verdict
+from tallystick.services.iso.status.comparison import REUSED_UETR, defers_to_id, get_id_status
+from tallystick.services.iso.status.lookups import Lookup, Remembered, Unavailable, Unused, get_note
+from tallystick.services.iso.status.markers import MissedDate
+
+
+def find_earliest_attempt(message: Message, key: bytes | None) -> bytes:
+    """Return the id at which the search for a stored message's attempt starts.
+
+    A message gets an attempt's id as its key only after every earlier attempt has provably failed,
+    so their blocks are not needed again.
+    """
+    first_id = derive_message_key(message)
+    return key if key and key in list_attempt_ids(first_id) else first_id
+
+
+def follow_attempt(
+    id_: bytes, message: Message, lookup: Lookup, date_marker: Lookup
+) -> bytes | Lookup:
+    """Return the next attempt's id if attempt `id_` has missed a date before the message's own.
+
+    Otherwise return the lookup that decides for the message. An attempt whose date is lost counts
+    as lost itself, because the message may or may not belong to it.
+    """
+    if not get_id_status(lookup).has_missed_date:
+        return lookup
+    if isinstance(date_marker, Remembered):
+        return Remembered(False, date_marker.reason)
+    if (missed_date := MissedDate.decode_note(get_note(date_marker))) is None:
+        return Unavailable("The ledger has not confirmed which value date was missed.")
+    is_later = value_date(message) > missed_date and get_uetr(message) is not None
+    next_id = next_attempt_id(id_) if is_later else None
+    return next_id or lookup
+
+
+def confirm_rejection(
+    rejection: Verdict, lookup: Lookup, is_resolved_as_paid: bool | None
+) -> Verdict:
+    """Return the status of a rejected message that `follow_attempt` has left at its own id.
+
+    If that attempt is lost, the message may have been paid as the next one before a restore.
+    """
+    if isinstance(lookup, Remembered) and is_resolved_as_paid is None:
+        return get_id_status(lookup)
+    if isinstance(lookup, Remembered) and is_resolved_as_paid and not defers_to_id(rejection):
+        return REUSED_UETR
+    if isinstance(lookup, Unused) and rejection.has_missed_date:  # the validators were behind
+        return get_id_status(lookup)
+    return rejection

@@ -1,0 +1,142 @@
+"""Searches every combination of lost blocks around a payment's attempts and a recorded AM05.
+
+`gateway_spec` orders the events, but loses all blocks at once. Here the history is fixed, and each
+lookup fails on its own. The operator is truthful.
+"""
+
+from dataclasses import replace
+from datetime import date
+from itertools import product
+
+import pytest
+
+from tallystick.network.proofs.uetr_ids import list_attempt_ids
+from tallystick.services.iso.status import attempts, comparison
+from tallystick.services.iso.status.comparison import Evidence, OtherUses, Rival
+from tallystick.services.iso.status.lookups import (
+    MarkerUse,
+    PaymentUse,
+    Remembered,
+    Settlement,
+    Unavailable,
+    Unused,
+)
+from tallystick.services.iso.status.markers import MissedDate, Refusal
+from tests.spec.gateway_spec import HELD, MISSED_DATE, Order, build_message, derive_ids
+
+IDS = list_attempt_ids(derive_ids(Order()).own)[:3]
+DAYS = [date(2031, 1, day) for day in (6, 7, 8)]
+PAID, MISSED = PaymentUse(Settlement(1, "")), PaymentUse(MISSED_DATE)
+DUPLICATE, REFUSED = (MarkerUse(Refusal(IDS[0], code).note) for code in ("AM05", "AC01"))
+
+
+def list_views(use):
+    """Return what the lookup of a transaction can show."""
+    return [use, Remembered(use is PAID, ""), Unavailable("")]
+
+
+def iter_ends(message, id_, history):
+    """Yield each id and lookup at which the search can stop, and whether a retry may help."""
+    index = IDS.index(id_)
+    lookups = [*list_views(history[index]), Unused()]  # a validator may be behind
+    markers = list_views(MarkerUse(MissedDate(id_, DAYS[index]).note))
+    for lookup, marker in product(lookups, markers):
+        step = attempts.follow_attempt(id_, message, lookup, marker)
+        if isinstance(step, bytes):
+            yield from iter_ends(message, step, history)
+        else:
+            yield id_, step, lookup == Unused() or Unavailable("") in (lookup, marker)
+
+
+def iter_attempt_failures():
+    """A message of attempt `own` is stored under the id of attempt `stored`, which was missed."""
+    for own, stored, last in product(range(3), range(3), (PAID, MISSED)):
+        history = [MISSED] * own + [last]
+        if stored > own or history[stored] is PAID:
+            continue
+        message = build_message(Order(day=DAYS[own].isoformat()))
+        ends = iter_ends(message, attempts.find_earliest_attempt(message, IDS[stored]), history)
+        for (id_, lookup, is_temporary), resolution in product(ends, (None, last is PAID)):
+            if id_ < IDS[stored]:
+                yield "needs a passed attempt"
+            if id_ == IDS[stored] and not isinstance(lookup, Unavailable):
+                status = attempts.confirm_rejection(MISSED_DATE, lookup, resolution)
+            else:
+                is_own = id_ == IDS[own]
+                evidence = Evidence(lookup, is_own, is_resolved_as_paid=resolution)
+                status = comparison.compare_message(replace(evidence, rival=Rival.STORED)).verdict
+            is_listed = status.is_unverifiable and resolution is None
+            if not (status.is_final or is_listed or is_temporary):
+                yield "no end"
+            is_conclusive = status.is_final and status.reason != "AM05"
+            if is_conclusive and (status.status == "ACSC") != (last is PAID):
+                yield f"false {status.status}"
+
+
+def iter_duplicate_failures():
+    """Each world has what the gateway can see, and whether a refund would be a second payout."""
+    nothing = OtherUses(False, Unused(), False)
+    provably_unpaid = [nothing, nothing._replace(derived=DUPLICATE)]
+    worlds = [(uses, False) for uses in provably_unpaid]
+    derived = [*list_views(PAID), *list_views(REFUSED), PaymentUse(HELD), Unused(), DUPLICATE]
+    for values in product((False, True), derived, (False, True)):
+        if (uses := OtherUses(*values)) not in provably_unpaid:
+            worlds += [(uses, False), (uses, True)]  # the use may have been for another message
+    for (uses, is_paid), lookup in product(worlds, [*list_views(DUPLICATE), Unused(), PAID]):
+        for resolution in None, is_paid:
+            evidence = Evidence(lookup, is_resolved_as_paid=resolution)
+            status = comparison.correct_duplicate_status(evidence, uses)
+            if status and (is_paid or lookup != DUPLICATE):
+                yield "false RJCT"
+            is_known_unpaid = resolution is False or uses in provably_unpaid
+            if not status and lookup == DUPLICATE and is_known_unpaid:
+                yield "no end"
+
+
+def find_failures():
+    return {*iter_attempt_failures(), *iter_duplicate_failures()}
+
+
+def test_every_message_ends_with_a_true_status_whichever_blocks_are_lost():
+    assert find_failures() == set()
+
+
+def start_at_first_attempt(message, _):
+    return message, None
+
+
+def wait_for_lost_date(id_, message, lookup, marker):
+    return id_, message, lookup, Unavailable("") if isinstance(marker, Remembered) else marker
+
+
+def trust_earlier_lookup(rejection, _, resolution):
+    return rejection, MISSED, resolution
+
+
+def take_resolved_for_unpaid(rejection, lookup, resolution):
+    return rejection, lookup, None if resolution is None else False
+
+
+def ignore_derived_id(evidence, uses):
+    return evidence, uses._replace(derived=Unused())
+
+
+def ignore_resolution(evidence, uses):
+    return replace(evidence, is_resolved_as_paid=None), uses
+
+
+@pytest.mark.parametrize(
+    ("module", "name", "distort", "failure"),
+    [
+        (attempts, "find_earliest_attempt", start_at_first_attempt, "needs a passed attempt"),
+        (attempts, "follow_attempt", wait_for_lost_date, "no end"),
+        (attempts, "confirm_rejection", trust_earlier_lookup, "false RJCT"),
+        (attempts, "confirm_rejection", take_resolved_for_unpaid, "false RJCT"),
+        (comparison, "correct_duplicate_status", ignore_derived_id, "false RJCT"),
+        (comparison, "correct_duplicate_status", ignore_resolution, "no end"),
+    ],
+)
+def test_search_finds_planted_bug(monkeypatch, module, name, distort, failure):
+    decide = getattr(module, name)
+    monkeypatch.setattr(module, name, lambda *facts: decide(*distort(*facts)))
+    assert failure in find_failures()
