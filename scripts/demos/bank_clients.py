@@ -32,6 +32,9 @@ from tallystick.wallet.keys.signers import LocalSigner
 BATCH_INTERVAL_S = 0.02
 """Payments that become due within this interval are submitted as one batch per bank."""
 
+CALLS_MAX = 16
+"""Concurrent calls during the set-up. Each needs a connection, and so a TLS handshake."""
+
 ProgressCallback = Callable[[int], None]
 
 
@@ -107,6 +110,7 @@ class BankWallets:
         self._signers: dict[str, LocalSigner] = {}
         self._accounts: dict[str, AccountId] = {}
         self._signed: dict[tuple[str, ...], Signed] = {}
+        self._call_slots = asyncio.Semaphore(CALLS_MAX)
         names = *self.banks, demos.day.CENTRAL_BANK
         self._wallets = {name: load_root_wallet(network, name) for name in names}
         for index, bank in enumerate(self.banks):
@@ -126,7 +130,8 @@ class BankWallets:
         async def open_account(name: str) -> None:
             self._signers[name] = LocalSigner.generate()
             wallet = self._wallets[name.split("/", maxsplit=1)[0]]
-            outcome = await wallet.open_account([self._signers[name].key], tier=self._tier)
+            async with self._call_slots:
+                outcome = await wallet.open_account([self._signers[name].key], tier=self._tier)
             self._accounts[name] = require_present(require_settled(outcome).opened, "no account")
             on_progress(1)
 
@@ -135,7 +140,8 @@ class BankWallets:
     async def issue(self, rows: Sequence[Row], on_progress: ProgressCallback) -> None:
         async def issue_row(row: Row) -> None:
             wallet, amount = self._wallets[demos.day.CENTRAL_BANK], format_amount(row.amount_minor)
-            require_settled(await wallet.issue(self._accounts[row.receiver], amount, row.asset))
+            async with self._call_slots:
+                require_settled(await wallet.issue(self._accounts[row.receiver], amount, row.asset))
             on_progress(1)
 
         await asyncio.gather(*map(issue_row, rows))
