@@ -4,9 +4,18 @@ import subprocess
 from types import TracebackType
 from typing import Self
 
-from localnet.network import tallystick_command
-from localnet.waiting import TIMEOUT_S
+from localnet.errors import ScriptError
+from localnet.network import BOOKS, LocalNetwork, tallystick_command
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.testing import RunningNetwork
+from tests.replication import forget_network, track_network, wait_until_replicated
+
+
+class _BooksReplica(LocalNetwork):
+    """Lets writes wait for the books service of a network whose nodes run in this process."""
+
+    def list_replicas(self) -> list[str]:
+        return [BOOKS]
 
 
 class BooksProcess:
@@ -16,6 +25,7 @@ class BooksProcess:
 
     def __init__(self, network: RunningNetwork) -> None:
         self.config = network.folder / "books" / "books.toml"
+        self._replica = _BooksReplica(network.folder)
         self._api_process: subprocess.Popen[str] | None = None
         self._follower_process: subprocess.Popen[str] | None = None
 
@@ -35,6 +45,9 @@ class BooksProcess:
 
     def __enter__(self) -> Self:
         self.start()
+        wait_until(lambda: self._replica.status(BOOKS), ignoring=ScriptError)
+        track_network(self._replica)
+        wait_until_replicated()
         return self
 
     def __exit__(
@@ -43,6 +56,7 @@ class BooksProcess:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        forget_network(self._replica)
         self.stop()
         if self._follower_process is not None:
             self._follower_process.kill()
