@@ -4,6 +4,7 @@ Each stage has its own test files, because pytest-xdist's workers would each imp
 See docs/internals/testing.md.
 """
 
+import os
 import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -26,11 +27,13 @@ SLOTS = 4
 LONG_SLOTS = 3
 """The long run has several production networks in its queue."""
 
+MYPY_CACHES = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "tallystick/mypy"
+"""Shared by a user's checkouts. mypy checks each entry against its file."""
 STATIC_CHECKS = {
     "style": ("ruff", "check", "--quiet", "."),
     "format": ("ruff", "format", "--check", "--quiet", "."),
     "layers": ("lint-imports",),
-    "types": ("mypy",),
+    "types": ("mypy", f"--cache-dir={MYPY_CACHES}/source"),
 }
 
 SIMULATOR_TESTS = "tests/sim"
@@ -214,7 +217,7 @@ def list_compatibility_checks() -> list[Stage]:
     if not (surface.is_file() and opens.is_file()):
         return []
     return [
-        Stage("released-data", (str(opens), ".")),
+        Stage("released-data", ("env", f"PYTHONPATH={ROOT}/tests/child_startup", str(opens), ".")),
         *(
             Stage(f"interfaces-{table.parent.name}", (str(surface), "--compare", str(table), "."))
             for table in sorted(RELEASED.glob("*/surface.json"))

@@ -8,7 +8,7 @@ import logging
 import os
 import sys
 from collections.abc import Generator, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -48,6 +48,7 @@ FORKING_TESTS = (
     "tests/unit/scripts/",
 )
 NETWORK_TESTS = (*FORKING_TESTS, "tests/kubernetes/")
+CURRENT_TEST = pytest.StashKey[pytest.Item]()
 DEFAULT_PROCESSORS = tuple(structlog.get_config()["processors"])
 
 settings.register_profile(
@@ -113,20 +114,16 @@ def customize_child_processes() -> Iterator[None]:
         yield
 
 
-@pytest.fixture(scope="session")
-def fork_server(customize_child_processes: None) -> Iterator[ForkServer]:
-    server = ForkServer()
-    yield server
-    server.close()
+@pytest.fixture(scope="session", autouse=True)
+def fork_commands(pytestconfig: pytest.Config, customize_child_processes: None) -> Iterator[None]:
+    """Let the end-to-end tests and their fixtures start processes without repeating the imports."""
 
+    def may_fork() -> bool:
+        test = pytestconfig.stash[CURRENT_TEST]
+        return test.nodeid.startswith(FORKING_TESTS) and not test.get_closest_marker("real_exec")
 
-@pytest.fixture(scope="module", autouse=True)
-def fork_commands(request: pytest.FixtureRequest, fork_server: ForkServer) -> Iterator[None]:
-    """Let the end-to-end tests start nodes and commands without repeating the imports."""
-    module = request.node
-    with pytest.MonkeyPatch.context() as patch:
-        if module.nodeid.startswith(FORKING_TESTS) and not module.get_closest_marker("real_exec"):
-            fork_server.install(patch.setattr)
+    with closing(ForkServer(may_fork=may_fork)) as server, pytest.MonkeyPatch.context() as patch:
+        server.install(patch.setattr)
         yield
 
 
@@ -145,6 +142,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
     from tests.replication import allow_lag
     from tests.wallet_timeouts import extend_wallet_timeouts
 
+    item.config.stash[CURRENT_TEST] = item
     with ExitStack() as stack:
         if item.get_closest_marker("allow_lag"):
             stack.enter_context(allow_lag())

@@ -131,9 +131,12 @@ class ForkServer:
     """The test's side. The server starts on first use, and ends when it is closed."""
 
     def __init__(
-        self, python: str = sys.executable, connection: socket.socket | None = None
+        self,
+        python: str = sys.executable,
+        connection: socket.socket | None = None,
+        may_fork: Callable[[], bool] = lambda: True,
     ) -> None:
-        self._python, self._socket = python, connection
+        self._python, self._socket, self._may_fork = python, connection, may_fork
         self._environment = dict(os.environ)
         self._lock = threading.Lock()
         self._process: subprocess.Popen[bytes] | None = None
@@ -145,6 +148,8 @@ class ForkServer:
 
     def fork_exec(self, *arguments: Any) -> int:
         """Replace `subprocess._fork_exec`, and call it for whatever a fork cannot reproduce."""
+        if not self._may_fork():
+            return _fork_exec(*arguments)
         spawn = Spawn(*arguments[: len(Spawn._fields)])
         command = list(map(os.fsdecode, spawn.args))
         if command[1:2] == ["-P"]:  # the server has this option too

@@ -24,7 +24,6 @@ pytest.register_assert_rewrite(
 from localnet.consortium import Consortium  # noqa: E402
 from localnet.production import PRUNING_VALIDITY_S, ProductionNetwork  # noqa: E402
 from stage_plans import PRODUCTION_FORMS  # noqa: E402
-from tests.fork_server import ForkServer  # noqa: E402
 from tests.lifecycle.harness import LifecycleHarness  # noqa: E402
 from tests.production.lifecycle_run import play_histories, start_webhook_receiver  # noqa: E402
 from tests.production.rejected_file import RejectedFile, pay_unfunded_file  # noqa: E402
@@ -81,7 +80,6 @@ def get_form(item: pytest.Item) -> str:
 def deployment(
     request: pytest.FixtureRequest,
     tmp_path_factory: pytest.TempPathFactory,
-    fork_server: ForkServer,
 ) -> Iterator[Deployment]:
     """Start the network, and play the histories that the selected tests ask about."""
     network = ProductionNetwork(
@@ -98,17 +96,15 @@ def deployment(
     ]
     with ExitStack() as stack:
         stack.callback(network.stop)
-        with pytest.MonkeyPatch.context() as patch:  # `fork_commands` starts after this fixture
-            fork_server.install(patch.setattr)
-            network.found()
-            receiver = start_webhook_receiver(stack, network)
-            network.start_unfunded_banks({"webhooks": [receiver.address]})
-            rejected_files = []
-            if any("rejected_files" in item.fixturenames for item in request.session.items):
-                rejected_files = [pay_unfunded_file(*pair) for pair in permutations(network.banks)]
-            network.fund_banks()
-            names = {get_parameters(item).get("history", "settled") for item in lifecycle_items}
-            harness = play_histories(stack, network, receiver, names) if names else None
+        network.found()
+        receiver = start_webhook_receiver(stack, network)
+        network.start_unfunded_banks({"webhooks": [receiver.address]})
+        rejected_files = []
+        if any("rejected_files" in item.fixturenames for item in request.session.items):
+            rejected_files = [pay_unfunded_file(*pair) for pair in permutations(network.banks)]
+        network.fund_banks()
+        names = {get_parameters(item).get("history", "settled") for item in lifecycle_items}
+        harness = play_histories(stack, network, receiver, names) if names else None
         if WAITS_FOR_PRUNING:
             network.wait_until_pruned()
         yield Deployment(network, harness, rejected_files)

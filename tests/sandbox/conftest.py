@@ -33,16 +33,14 @@ def activate_environment(shell_path):
 
 
 @pytest.fixture(scope="session")
-def sandbox_process(tmp_path_factory, fork_server):
+def sandbox_process(tmp_path_factory):
     process = SandboxProcess(tmp_path_factory.mktemp("home"))
     try:
-        with pytest.MonkeyPatch.context() as patch:  # `fork_commands` starts after this fixture
-            fork_server.install(patch.setattr)
-            if template := os.environ.get("TALLYSTICK_TEST_SANDBOX"):
-                shutil.copytree(template, process.home / "sandbox")
-                process.start()
-            else:
-                process.start(f"--base-port={find_free_ports(PORT_COUNT)}")
+        if template := os.environ.get("TALLYSTICK_TEST_SANDBOX"):
+            shutil.copytree(template, process.home / "sandbox")
+            process.start()
+        else:
+            process.start(f"--base-port={find_free_ports(PORT_COUNT)}")
         yield process
     finally:
         process.stop()

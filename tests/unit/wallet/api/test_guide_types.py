@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from stage_plans import MYPY_CACHES
+
 ROOT = Path(__file__).resolve().parents[4]
 PAGES = (
     "quickstart.md",
@@ -32,7 +34,7 @@ def write_examples(page: Path, folder: Path) -> list[Path]:
 
 @pytest.mark.timeout(600)
 def test_payment_examples_pass_strict_mypy(tmp_path: Path) -> None:
-    cache = tmp_path.with_name("mypy-cache")  # shared with test_outcome_types.py
+    cache = MYPY_CACHES / "examples"  # shared with test_outcome_types.py
     files = [file for page in PAGES for file in write_examples(ROOT / "docs" / page, tmp_path)]
     options = "--config-file=", "--strict", "--follow-imports=silent"
     result = subprocess.run(

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 import verifier
+from stage_plans import MYPY_CACHES
 
 PYTHON_PROGRAM = """
 # mypy: warn-unreachable
@@ -70,7 +71,7 @@ def check_types(*command: object) -> None:
 
 
 def test_mypy_narrows_outcomes(tmp_path: Path) -> None:
-    cache = tmp_path.with_name("mypy-cache")  # shared with test_guide_types.py
+    cache = MYPY_CACHES / "examples"  # shared with test_guide_types.py
     options = "--strict", "--follow-imports=silent", "--cache-dir", cache
     check_types(sys.executable, "-m", "mypy", "--config-file=", *options, "-c", PYTHON_PROGRAM)
 
