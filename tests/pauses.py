@@ -6,6 +6,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from io import FileIO
 from time import monotonic
 from typing import Final
 
@@ -20,22 +21,35 @@ server in this process could have responded.
 
 class PauselessClock:
     """A clock that follows the monotonic clock while `beat` is called frequently, and stops
-    otherwise.
+    otherwise. It also omits the time that its creator's thread waits for a processor.
     """
 
     def __init__(self) -> None:
-        self._last = monotonic(), monotonic()
-        """The monotonic time and this clock's time at the last heartbeat."""
+        self._statistics = f"/proc/self/task/{threading.get_native_id()}/schedstat"
+        self._run_delay_s = self._read_run_delay_s()
+        self._last = monotonic(), monotonic(), 0.0
+        """At the last heartbeat: the monotonic time, this clock's, and the time still to omit."""
 
     def __call__(self) -> float:
         return self._read_times()[1]
 
     def beat(self) -> None:
-        self._last = self._read_times()
+        earlier_s, self._run_delay_s = self._run_delay_s, self._read_run_delay_s()
+        delay_s = max(self._run_delay_s - earlier_s, 0.0)
+        now_s, clock_s, debt_s = self._read_times()
+        self._last = now_s, clock_s, min(debt_s + delay_s, GAP_S_MAX)
 
-    def _read_times(self) -> tuple[float, float]:
-        (real_s, clock_s), now_s = self._last, monotonic()
-        return now_s, clock_s + min(now_s - real_s, GAP_S_MAX)
+    def _read_times(self) -> tuple[float, float, float]:
+        (real_s, clock_s, debt_s), now_s = self._last, monotonic()
+        step_s = min(now_s - real_s, GAP_S_MAX) - debt_s
+        return now_s, clock_s + max(step_s, 0.0), max(-step_s, 0.0)
+
+    def _read_run_delay_s(self) -> float:
+        try:
+            with FileIO(self._statistics) as file:
+                return int(file.read().split()[1]) / 1e9
+        except OSError:  # the kernel keeps no scheduler statistics
+            return 0.0
 
 
 @contextmanager
