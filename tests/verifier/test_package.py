@@ -113,7 +113,8 @@ import { Network } from "tallystick";
 const genesis = readFileSync("tallystick-demo/genesis.json", "utf8");
 for (const secret of process.argv.slice(2)) {
   try {
-    console.log(new Network({ genesis, nodes: [], secret }).account);
+    const bank = new Network({ genesis, nodes: [], secret, account: "00".repeat(20) });
+    console.log(Buffer.from(bank.secret).toString("hex"));
   } catch (error) {
     console.log(error.code);
   }
@@ -125,9 +126,8 @@ for (const secret of process.argv.slice(2)) {
 def test_mistyped_secret_is_refused(app: Path) -> None:
     (app / "secret.js").write_text(SECRET_SCRIPT)
     secrets = "1a" * 32, f" 0x{'1A' * 32}\r\n", "1a" * 31 + "1O", "1a" * 32 + "1"
-    account, *others = run_command("node", "secret.js", *secrets, folder=app).split()
-    assert len(account) == 40
-    assert others == [account, "BAD_FIELD", "BAD_FIELD"]
+    results = run_command("node", "secret.js", *secrets, folder=app).split()
+    assert results == ["1a" * 32, "1a" * 32,  "BAD_FIELD", "BAD_FIELD"]
 
 
 RETRY_SCRIPT = """
