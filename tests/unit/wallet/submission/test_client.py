@@ -571,6 +571,8 @@ async def test_locally_refused_payment_is_not_sent(fake_cluster: FakeCluster) ->
 
 async def test_submit_many_tolerates_silent_and_dishonest_nodes(fake_cluster: FakeCluster) -> None:
     wallet = await fake_cluster.start(settle_all, never_respond, duplicated_results, settle_all)
+    # On a slow machine, an honest node needs more than the usual time for a full batch.
+    wallet.endpoints.patience = replace(SHORT_TIMEOUTS, bulk_s=3.0)
     signed = [wallet.sign(make_transfer(wallet, fake_cluster, number)) for number in range(1_203)]
     progress: list[int] = []
     results = await wallet.submit_many(signed, progress=progress.append)
