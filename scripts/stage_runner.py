@@ -159,7 +159,7 @@ def _has_idle_core() -> bool:
     """A network uses CPU time for as long as it runs, so on a busy machine, one more stage at a
     time only makes the run longer.
     """
-    return os.getloadavg()[0] < CORES
+    return os.getloadavg()[0] < CORES + 1  # servers work in bursts
 
 
 def _print_result(result: StageResult) -> None:

@@ -77,7 +77,7 @@ def test_concurrent_stages_are_different_workers(tmp_path):
     assert {result.output for result in results} == {"gw0 3\n", "gw1 3\n", "gw2 3\n"}
 
 
-@pytest.mark.parametrize(("load", "slot_count"), [(1.9, 3), (2.0, 2)])
+@pytest.mark.parametrize(("load", "slot_count"), [(2.9, 3), (3.0, 2)])
 def test_busy_machine_runs_one_queued_stage_per_core(monkeypatch, load, slot_count):
     monkeypatch.setattr("stage_runner.CORES", 2)
     monkeypatch.setattr("os.getloadavg", lambda: (load, 0, 0))
