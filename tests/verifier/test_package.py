@@ -127,7 +127,7 @@ def test_mistyped_secret_is_refused(app: Path) -> None:
     (app / "secret.js").write_text(SECRET_SCRIPT)
     secrets = "1a" * 32, f" 0x{'1A' * 32}\r\n", "1a" * 31 + "1O", "1a" * 32 + "1"
     results = run_command("node", "secret.js", *secrets, folder=app).split()
-    assert results == ["1a" * 32, "1a" * 32,  "BAD_FIELD", "BAD_FIELD"]
+    assert results == ["1a" * 32, "1a" * 32, "BAD_FIELD", "BAD_FIELD"]
 
 
 RETRY_SCRIPT = """
