@@ -47,7 +47,8 @@ def create_views(connection: Connection, tables: Tables) -> None:
     in the caller's transaction.
     """
     dialect = connection.dialect
-    sql_by_view = _compile_views(tables, type(dialect))
+    dialect_class: type = type(dialect)
+    sql_by_view = _compile_views(tables, dialect_class)
     if dialect.name == "sqlite":
         for name, sql in sql_by_view.items():
             connection.exec_driver_sql(f"DROP VIEW IF EXISTS {name}")
