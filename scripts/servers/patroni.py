@@ -136,7 +136,7 @@ class PatroniCluster:
         wait_until(self.is_healthy, problem, START_S)
 
     def wait_for_settled_roles(self) -> dict[str, str]:
-        """Return the roles once etcd names a synchronous standby, or at once if it cannot.
+        """Return the roles once etcd names a synchronous standby, or immediately if it cannot.
 
         Patroni names that standby in PostgreSQL two seconds before it does so in etcd. If the last
         standby dies in between, Patroni 3.0 never removes the name, and durable commits wait until
