@@ -192,6 +192,10 @@ class BankSettings:
     """
     instant: bool = False
     """Whether your bank sends and receives instant payments. Your hub must answer offers."""
+    safe_refunds: bool = False
+    """Whether every `RJCT` allows a refund. Your hub must handle `BLCK`, an admi.002 for a payment
+    and the outbox kind `credited`. New files set it.
+    """
 
     @property
     def account_signers(self) -> dict[str, str]:

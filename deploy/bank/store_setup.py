@@ -48,8 +48,11 @@ from tallystick.services.sql.session_monitor import is_earlier_release_connected
 
 T = TypeVar("T")
 
-_NEW_SETTINGS: Final = "four_eyes instant payment_id schedule_orders structured_addresses"
-"""The settings that a running instance of the previous release would disregard."""
+_SETTINGS_BY_FEATURE_LEVEL: Final = {
+    1: ("four_eyes", "instant", "payment_id", "schedule_orders", "structured_addresses"),
+    2: ("safe_refunds",),
+}
+"""The settings that a running instance below each level would disregard."""
 
 
 @dataclass(slots=True)
@@ -125,15 +128,21 @@ async def open_store(context: SetupContext, url: str) -> AsyncIterator[Store]:
                     "the old one; first restore a `tallystick books backup` into it, or run "
                     "`tallystick bank move-database` to move from SQLite to PostgreSQL"
                 )
-            if store.is_ready and await store.database.write(is_earlier_release_connected):
-                problem = "cannot be set while a service runs an earlier release; upgrade it first"
-                for name in filter(partial(getattr, context.settings), _NEW_SETTINGS.split()):
-                    context.file.report(name, problem)
+            if store.is_ready:
+                await _report_disregarded_settings(context, store.database)
         yield store
     finally:
         await store.database.close()
         if store._vault is not None:
             store._vault.close()
+
+
+async def _report_disregarded_settings(context: SetupContext, database: Database) -> None:
+    problem = "cannot be set while a service runs an earlier release; upgrade it first"
+    for level, names in _SETTINGS_BY_FEATURE_LEVEL.items():
+        if await database.write(is_earlier_release_connected, level):
+            for name in filter(partial(getattr, context.settings), names):
+                context.file.report(name, problem)
 
 
 def _try_opening(context: SetupContext, config: BooksConfig) -> Database | None:

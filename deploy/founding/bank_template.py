@@ -36,6 +36,9 @@ four_eyes = true
 # payers = ["Tara Novak"]             # exceptions, who pay alone within the gateway's limits
 # readers = ["Rui Costa"]             # staff who only read
 
+# Every RJCT allows your payment hub to refund its customer. Blocked funds get BLCK instead.
+safe_refunds = true
+
 # Your payment hub's interbank payments all have a UETR. If none has, as in SEPA, set "txid".
 payment_id = "uetr"                   # permanent once used; "any" accepts both, and is slower
 # schedule_orders = true              # keep customers' orders for later dates and holidays

@@ -35,6 +35,7 @@ def build_bank_settings(
         "fraud_listen": f"{HOST}:{first_port + FRAUD_OFFSET}",
         "exchange": "../exchange",
         "four_eyes": True,
+        "safe_refunds": True,
         "payers": [TREASURER],
         "asset": [
             {"code": code, "per_payment": "10,000.00", "per_day": "500,000.00"} for code in ASSETS

@@ -161,6 +161,10 @@ class IsoConfig:
     """Whether a pacs.008 with the local instrument `INST` is an instant payment, and other banks
     may offer such payments. The payment hub must answer each offer within seconds.
     """
+    safe_refunds: bool = False
+    """Whether every `RJCT` allows a refund. Blocked funds then get `BLCK`, a conflicting duplicate
+    gets an admi.002, and credits to customers' ledger accounts are delivered as `credited`.
+    """
 
     @property
     def limits(self) -> LimitTable:

@@ -31,8 +31,10 @@ STALLED_S: Final = 3
 """Time without a heartbeat after which a process, or the server, is considered to have failed."""
 MONITOR_NAME: Final = "tallystick monitor"
 """The `application_name` of the heartbeat's session."""
-FEATURE_LEVEL: Final = 1
+FEATURE_LEVEL: Final = 2
 """Rises with each release whose new controls the previous one would ignore. It is 0 up to 0.4.0."""
+FEATURE_LEVEL_0_5: Final = 1
+"""That of release 0.5.0."""
 
 _LOCK_CLASS: Final = int.from_bytes(b"tlly")
 """First key of the shared advisory lock that marks a session. The second identifies the process."""
@@ -147,8 +149,8 @@ def get_session_monitor(url: str) -> SessionMonitor:
     return SessionMonitor(url)
 
 
-def is_earlier_release_connected(connection: Connection) -> bool:
-    """Return whether a process with a lower `FEATURE_LEVEL` uses this PostgreSQL database."""
-    classes = {"any": _LOCK_CLASS, "current": _LOCK_CLASS + FEATURE_LEVEL}
+def is_earlier_release_connected(connection: Connection, level: int = FEATURE_LEVEL) -> bool:
+    """Return whether a process below this feature level uses this PostgreSQL database."""
+    classes = {"any": _LOCK_CLASS, "current": _LOCK_CLASS + level}
     is_postgres = connection.dialect.name == "postgresql"
     return is_postgres and connection.scalar(_FIND_EARLIER_PROCESSES, classes) is not None

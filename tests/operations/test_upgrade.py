@@ -29,7 +29,7 @@ from tests.fork_server import ForkServer
 pytestmark = [pytest.mark.allow_lag, pytest.mark.real_timeouts]
 
 COMMIT, VERSION, OLD_LEVEL, NEW_LEVEL = "38c6d2d", "0.4.0", 8, 9
-NEW_SETTINGS = ("four_eyes", "payers", "treasurers", "readers", "instant")
+NEW_SETTINGS = ("four_eyes", "payers", "treasurers", "readers", "instant", "safe_refunds")
 NEW_FEATURES = "four_eyes = true\ninstant = true\n"
 
 

@@ -39,7 +39,7 @@ from tallystick.services.database.tables.screening import HITS
 from tallystick.services.personal_data.identifiers import ACCOUNT, NUMBER_MARK
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched
-from tallystick.services.sql.session_monitor import is_earlier_release_connected
+from tallystick.services.sql.session_monitor import FEATURE_LEVEL_0_5, is_earlier_release_connected
 
 _OPEN_IDS: Final = select(MESSAGES.c.key).where(MESSAGES.c.due_ms.is_not(None))
 _ID_UNUSED: Final = RejectReason.UNKNOWN_ACCOUNT.number, RejectReason.WRONG_KEYS.number
@@ -108,8 +108,8 @@ def read_freeze_state(
         freezes &= vault.find_linked_ids([person])[person]
     if not freezes:
         return None
-    if is_earlier_release_connected(snapshot.connection):  # its gateway would still pay
-        return "pending"
+    if is_earlier_release_connected(snapshot.connection, FEATURE_LEVEL_0_5):
+        return "pending"  # its gateway would still pay
     frozen, has_unknown = find_unstopped_payments(snapshot, vault, bank, freezes)
     due_accounts = (
         account

@@ -72,7 +72,7 @@ from tallystick.services.iso.status.comparison import get_id_status
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import Key, Side, existing_keys
 from tallystick.services.personal_data.vault import Vault
-from tallystick.services.sql.session_monitor import is_earlier_release_connected
+from tallystick.services.sql.session_monitor import FEATURE_LEVEL_0_5, is_earlier_release_connected
 
 RECOVERY_MS: Final = 3_600_000
 """How long a recall waits for the payee's bank to recover the message of its payment."""
@@ -462,7 +462,7 @@ class InquiryHandler:
             return whole
         read = self.reporter.books.database.read
         part_id = sha256(whole.notice + part.canonical).digest()
-        is_upgrading = await read(is_earlier_release_connected)
+        is_upgrading = await read(is_earlier_release_connected, FEATURE_LEVEL_0_5)
         keys = [Key(Side.SENT, bank, id_) for id_ in (whole.notice, part_id)]
         sent_ids = {key.id for key in await read(existing_keys, keys)}
         if part_id not in sent_ids and (is_upgrading or whole.notice in sent_ids):
