@@ -24,6 +24,7 @@ from tallystick.hub import build_report_request
 T = TypeVar("T")
 
 FINAL_STATUSES: Final = ("ACSC", "RJCT")
+_FOLDERS: Final = ("out", "received", "credited", "booked", "offers")
 _NAMES: Final = ("Émile Blanc", "Lucía Duarte", "Marek Čapek", "Pia Ehrlich", "Tomás Herrera")
 
 
@@ -104,7 +105,7 @@ class PaymentHub:
     orders: list[Order] = field(default_factory=list)
     """The payments and returns that were sent."""
     _messages: dict[str, dict[str, Message]] = field(
-        default_factory=lambda: {"out": {}, "received": {}, "booked": {}, "offers": {}}
+        default_factory=lambda: {folder: {} for folder in _FOLDERS}
     )
     """By folder and file name, because the gateway may deliver a file again."""
     _lock: threading.Lock = field(default_factory=threading.Lock)
