@@ -282,8 +282,8 @@ def resolve_message(
 
     Check the account statement and your payment hub's records first. The gateway then sends the
     final status. A resolution cannot be changed, and is recorded in the bank's access log. A wrong
-    --not-paid can make your hub refund a payment that settled under another id or from another
-    account.
+    --not-paid can make your hub refund a payment that settled under another UETR. It is refused if
+    a later attempt may have settled.
     """
     if is_paid is None:
         messages = _run_with_gateway(config, lambda admin: admin.list_unresolved_messages(uetr))

@@ -129,7 +129,7 @@ async def _check_network(context: SetupContext) -> list[str]:
             f"Until protocol level {SIGNERS_LEVEL}, every approver and treasurer can pay alone, and "
             "one reviewer can lift a block. Repeat this command after the upgrade."
         )
-    if context.settings.instant:
+    if context.settings.instant and not context.settings.safe_refunds:
         context.warn(SANCTIONS_WARNING)
     is_remote = any(not _LOOPBACK.search(node.url) for node in wallet.network.endpoints)
     if is_remote and _LOOPBACK.search(f"//{context.settings.gateway}"):

@@ -47,6 +47,8 @@ _LINE_LENGTH_MAX: Final = 105
 
 _STATUS_PATTERN: Final = re.compile(r"<TxSts>([^<]*)<")
 _REASON_PATTERN: Final = re.compile(r"<Rsn><(?:Cd|Prtry)>([^<]*)<")
+_BIC_PATTERN: Final = re.compile(r"[A-Z0-9]{4}[A-Z]{2}[A-Z0-9]{2}([A-Z0-9]{3})?")
+_REFUSAL_PATTERN: Final = re.compile(r"<RjctgPtyRsn>(AM05|AG03)<.*<RsnDesc>([^<]*)<", re.DOTALL)
 _TEXT_PATTERN: Final = re.compile(r"<AddtlInf>([^<]*)<")
 
 
@@ -85,6 +87,7 @@ def build_payment_status_report(
     settled: datetime | None = None,
     entry: str | None = None,
     derived_uetr: str | None = None,
+    originator: str | None = None,
 ) -> bytes:
     """Return a pacs.002.001.10 with the status of one payment.
 
@@ -97,6 +100,7 @@ def build_payment_status_report(
         settled: When the payment settled.
         entry: The reference of the booked entry in statements.
         derived_uetr: The UETR of an order that has none.
+        originator: The BIC or name of the bank that gave the reason, if it is not the responder.
     """
     payment = _extract_original_payment(responder, message, order_number)
     ids = payment.ids
@@ -120,7 +124,10 @@ def build_payment_status_report(
             text_element("OrgnlUETR", ids.uetr or derived_uetr, 36),
             text_element("TxSts", status, 4),
             _build_reason(
-                "StsRsnInf", responder, reason, ": ".join(filter(None, (payment.place, text)))
+                "StsRsnInf",
+                _identify_bank(originator) or responder,
+                reason,
+                ": ".join(filter(None, (payment.place, text))),
             ),
             parent_element("FctvIntrBkSttlmDt", datetime_element("DtTm", settled)),
             text_element("ClrSysRef", entry),
@@ -141,6 +148,7 @@ def build_order_status_report(
     response_id: str,
     entry_reference: str | None = None,
     derived_uetr: str | None = None,
+    originator: str | None = None,
 ) -> bytes:
     """Return a pain.002 with the status of one order of a pain.001.
 
@@ -151,6 +159,7 @@ def build_order_status_report(
         entry_reference: The reference of the booked entry in statements.
         derived_uetr: The UETR of an order that has none. Version 03 has no element for it, so it
             goes into the 35 characters of `ClrSysRef`, without hyphens.
+        originator: The BIC or name of the bank that gave the reason, if it is not the responder.
     """
     content = message.content
     if not isinstance(content, values.Initiation):
@@ -167,7 +176,9 @@ def build_order_status_report(
         text_element("OrgnlEndToEndId", selected_order.ids.end_to_end),
         text_element("OrgnlUETR", None if is_2009 else uetr, 36),
         text_element("TxSts", status.status, 4),
-        _build_pain002_reason(responder, message, status.reason, status.text),
+        _build_pain002_reason(
+            _identify_bank(originator) or responder, message, status.reason, status.text
+        ),
         text_element("AcctSvcrRef", entry_reference),
         text_element("ClrSysRef", uetr.replace("-", "") if uetr and is_2009 else None),
     )
@@ -200,8 +211,13 @@ def build_initiation_rejection(
 
 
 def parse_status(response: bytes) -> Status | None:
-    """Return the payment status in a pacs.002 or pain.002 that this module wrote, else None."""
+    """Return the payment status in a pacs.002 or pain.002 that this module wrote, else None.
+
+    The admi.002 for a duplicate or a cover payment counts as the RJCT that it replaces.
+    """
     text = response.decode()
+    if refusal := _REFUSAL_PATTERN.search(text):
+        return Status("RJCT", refusal[1], unescape(refusal[2]))
     status = _STATUS_PATTERN.search(text)
     reason = _REASON_PATTERN.search(text)
     if status is None:
@@ -239,6 +255,13 @@ def _build_customer_report(
         batch,
     )
     return build_response_file(responder, message.header, name, content, now, response_id)
+
+
+def _identify_bank(bic_or_name: str | None) -> RespondingBank | None:
+    if bic_or_name is None:
+        return None
+    bic = bic_or_name if _BIC_PATTERN.fullmatch(bic_or_name) else None
+    return RespondingBank(bic, None, None, bic_or_name)
 
 
 def _build_pain002_reason(

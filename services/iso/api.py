@@ -11,6 +11,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from types import MappingProxyType
@@ -247,6 +248,9 @@ async def _get_status_reports(request: web.Request) -> web.Response:
         reports = [] if report is None else [report]
     if not reports:
         raise Refused(RejectReason.NOT_FOUND, f"no payment with UETR {uetr} has been received")
+    if Scope.GATEWAY not in request[PRINCIPAL].scopes:
+        documents, now = parts.answers.documents, datetime.now(UTC)
+        reports = [documents.conceal_block(report, uetr, now) for report in reports]
     return _build_response(request, reports)
 
 
@@ -258,11 +262,10 @@ async def _load_latest_reports(
     stored = parse_status(reports[0]) if reports else None
     # The stored response to a corrupt message cannot be compared with the ledger.
     is_corrupt = not await asyncio.to_thread(message_store.decrypt_intact_rows, parts.vault, [row])
-    if (
-        stored
-        and (is_corrupt or Verdict(*stored).allows_later_attempt)
-        and parts.status_from_ledger is not None
-    ):
+    if stored is None or parts.status_from_ledger is None:
+        return reports
+    verdict = Verdict(*stored)
+    if is_corrupt or verdict.allows_later_attempt or parts.answers.documents.is_refusal(verdict):
         report = await parts.status_from_ledger(uetr, message_type)
         if report is not None and (current := parse_status(report)) and current[:2] != stored[:2]:
             return [report]

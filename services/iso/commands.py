@@ -1,11 +1,11 @@
 """Implements the commands `tallystick iso descriptor`, `trust`, `prove`, `trace` and `resolve`."""
 
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from msgspec import structs
 from sqlalchemy import Connection, inspect, select
@@ -13,18 +13,20 @@ from sqlalchemy import Connection, inspect, select
 from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError, require_present
-from tallystick.common.key_source import KeySource
 from tallystick.network.iso20022.entry_details import extract_details
 from tallystick.network.iso20022.message_proof import proof_to_bytes
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.payment_details import parse_id
-from tallystick.network.proofs.uetr_ids import ids_for_uetr, parse_uetr_id
+from tallystick.network.proofs.uetr_ids import ids_for_uetr, list_attempt_ids, parse_uetr_id
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import Refused, bad_field_error
+from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.compliance.screening.requests import list_gateway_accounts
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.tables.interbank import HUB_CARDS
+from tallystick.services.iso.config import IsoConfig
 from tallystick.services.iso.delivery.composition import open_descriptor_store
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.message_proofs import prove, prove_rejection
@@ -40,19 +42,30 @@ from tallystick.services.iso.interbank.gateway_descriptor import (
     merge_descriptor_signatures,
 )
 from tallystick.services.iso.interbank.gateway_keys import GatewayKeys, add_key_pair
+from tallystick.services.iso.ledger_access import build_duplicate_check
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.reports.payment_trace import PaymentTrace, load_traces
+from tallystick.services.iso.status.attempts import find_unpaid_objection
+from tallystick.services.iso.status.comparison import has_failed
+from tallystick.services.iso.status.lookups import Lookups
 from tallystick.services.iso.store.message_numbers import get_row_number
-from tallystick.services.iso.store.message_store import MessageRow, decrypt_intact_rows
+from tallystick.services.iso.store.message_store import (
+    MessageRow,
+    decrypt_intact_rows,
+    find_messages,
+)
+from tallystick.services.iso.store.store_ownership import owner
 from tallystick.services.iso.store.store_setup import prepare_store
 from tallystick.services.iso.store.unproven_messages import (
     list_unresolved_messages,
     record_resolution,
 )
+from tallystick.services.iso.token_file import TokenFile
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.services.runtime.books_config import BooksConfig
 from tallystick.services.runtime.books_config import load_config as load_books
 from tallystick.services.runtime.books_database import open_books
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.keys.external import ExternalSigner
 from tallystick.wallet.keys.signers import LocalSigner
@@ -60,21 +73,6 @@ from tallystick.wallet.transport.network_file import NetworkFile
 
 FILE_BYTES_MAX: Final = 64 * 1024
 _UETR: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
-
-
-class Settings(Protocol):
-    """The gateway settings that these commands need."""
-
-    @property
-    def books(self) -> Path: ...
-    @property
-    def keystore(self) -> KeySource: ...
-    @property
-    def password(self) -> Path | None: ...
-    @property
-    def card(self) -> Path: ...
-    @property
-    def card_keys(self) -> Path: ...
 
 
 class UnresolvedMessage(NamedTuple):
@@ -92,7 +90,7 @@ class UnresolvedMessage(NamedTuple):
 class GatewayAdmin:
     """Access to a gateway's files and its bank's database while one administration command runs."""
 
-    settings: Settings
+    settings: IsoConfig
     config: BooksConfig
     books: Books
     cards: DescriptorStore
@@ -189,7 +187,8 @@ class GatewayAdmin:
         """Record whether a payment's message was paid. `number` selects one of several.
 
         Raises:
-            Refused: There is not exactly one such message, or another one is resolved as paid.
+            Refused: There is not exactly one such message, another one is resolved as paid, or it
+                is said to be unpaid although a later attempt may settle or have settled.
         """
         await self._prepare_store()
         rows = await self.books.database.read(list_unresolved_messages, _parse_payment_ids(payment))
@@ -198,7 +197,37 @@ class GatewayAdmin:
             raise bad_field_error("no such message awaits a resolution; run `tallystick iso trace`")
         if len(rows) > 1:
             raise bad_field_error("several messages have this UETR; select one with --number")
-        await self.books.database.write_durably(record_resolution, rows[0], is_paid, unix_ms())
+        (row,) = rows
+        has_id_failed = False
+        if parse_uetr_id(row.key):  # a message without an id of its own gets no RJCT
+            has_id_failed, objection = await self._check_attempts(row.key)
+            if objection and not is_paid:
+                raise bad_field_error(
+                    f"cannot resolve the message as not paid, because {objection}"
+                )
+        await self.books.database.write_durably(
+            record_resolution, row, is_paid, unix_ms(), has_id_failed
+        )
+
+    async def _check_attempts(self, id_: bytes) -> tuple[bool, str]:
+        """Return whether an attempt has failed, and why its payment may be paid as a later one."""
+        later_ids = [attempt for attempt in list_attempt_ids(id_) if attempt > id_]
+        lookups = await self._look_up_ids([id_, *later_ids])
+        stored = await self.books.database.read(find_messages, later_ids)
+        has_open_message = any(not has_failed(lookups[key]) for key in stored)
+        objection = find_unpaid_objection((lookups[key] for key in later_ids), has_open_message)
+        return has_failed(lookups[id_]), objection
+
+    async def _look_up_ids(self, ids: Sequence[bytes]) -> Lookups:
+        """Look ids up as the gateway does, without its signing key."""
+        read, token = self.books.database.read, TokenFile(self.settings.token)
+        if (gateway := await read(owner)) is None:
+            raise bad_field_error("the store belongs to no bank yet; start the gateway first")
+        async with Wallet(self.config.network, None, gateway.account, token) as wallet:
+            check = build_duplicate_check(self.settings, wallet, self.books, gateway.bank)
+            recorded = map(AccountId, await read(list_gateway_accounts) - {gateway.account})
+            check.former_accounts = sorted({*check.former_accounts, *recorded})
+            return await check.look_up(ids)
 
     async def _prepare_store(self) -> None:
         """Create the tables if neither the gateway nor the books service has run yet."""
@@ -253,7 +282,7 @@ class GatewayAdmin:
 
 
 @asynccontextmanager
-async def open_gateway_admin(settings: Settings) -> AsyncIterator[GatewayAdmin]:
+async def open_gateway_admin(settings: IsoConfig) -> AsyncIterator[GatewayAdmin]:
     """Open a gateway's files and store, raising `OperationalError` if its configuration is
     invalid.
     """

@@ -48,7 +48,6 @@ from tallystick.services.iso.delivery.offer_statuses import OfferStatuses
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.delivery.received_offers import ReceivedOffers
 from tallystick.services.iso.delivery.responses import GatewayResponses
-from tallystick.services.iso.identity import open_configured_signer
 from tallystick.services.iso.inquiries.composition import build_inquiry_handler
 from tallystick.services.iso.inquiries.responder import InquiryHandler
 from tallystick.services.iso.instance import RunningGateway, bind_store, open_store
@@ -56,6 +55,7 @@ from tallystick.services.iso.intake.file_intake import Intake
 from tallystick.services.iso.intake.inbox import Inbox
 from tallystick.services.iso.intake.instant_intake import InstantIntake
 from tallystick.services.iso.intake.ordered_returns import OrderedReturns
+from tallystick.services.iso.ledger_access import build_duplicate_check, open_wallet
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.monitor import Monitor
 from tallystick.services.iso.payment.approval_requests import PaymentApprovals
@@ -63,14 +63,12 @@ from tallystick.services.iso.payment.books_progress import wait_for_ledger_heigh
 from tallystick.services.iso.payment.customer_check import CustomerCheck
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.payment.declared_forms import DeclaredForms
-from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.early_payments import check_addresses
 from tallystick.services.iso.payment.file_claims import FileClaims
 from tallystick.services.iso.payment.former_accounts import FormerAccounts
 from tallystick.services.iso.payment.freeze_watch import FreezeWatch
 from tallystick.services.iso.payment.instant_payments import InstantPayments
 from tallystick.services.iso.payment.network_rules import NetworkRules
-from tallystick.services.iso.payment.other_accounts import OtherAccounts
 from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
 from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
 from tallystick.services.iso.payment.payment_signer import PaymentSigner, longest_hold_ms
@@ -86,11 +84,11 @@ from tallystick.services.iso.reports.legacy_output import take_over_output
 from tallystick.services.iso.reports.message_lookup import StoredMessages
 from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.services.iso.reports.outbox import NotificationOutbox
+from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.screening.screener import MessageScreening, start_screening
 from tallystick.services.iso.store.limit_usage import store_limits
 from tallystick.services.iso.store.message_index import MessageIndexer
 from tallystick.services.iso.store.store_setup import prepare_store
-from tallystick.services.iso.token_file import TokenFile
 from tallystick.services.iso.worker import CLAIM_MS, GatewayWorker, WorkerDependencies
 from tallystick.services.personal_data.payee_directory import find_accounts
 from tallystick.services.personal_data.vault import Vault
@@ -100,8 +98,6 @@ from tallystick.services.runtime.client_credentials import load_credentials
 from tallystick.services.sql.connections import Database, SqliteDatabase, write_when_reachable
 from tallystick.services.sql.leases import Lease
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.errors import WalletError
-from tallystick.wallet.transport.network_file import NetworkFile
 
 REQUESTS_PER_S: Final = 2_000
 """The request rate limit per principal."""
@@ -158,7 +154,7 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
     settings = load_books(config.books)
     async with AsyncExitStack() as stack:
         vault, database = open_store(stack, config, settings)
-        wallet = await stack.enter_async_context(_open_wallet(config, settings))
+        wallet = await stack.enter_async_context(open_wallet(config, settings))
         genesis = wallet.network.genesis
         await check_migration_allowed(database, settings.migrate_at_start)
         await write_when_reachable(database, prepare_store, vault, genesis)
@@ -197,7 +193,9 @@ async def _assemble_gateway(
     if interbank is not None:
         interbank.receiver.requires_structured_addresses = config.structured_addresses
     pain_002 = config.order_status == "pain.002"
-    responses = GatewayResponses(database, vault, writer, outbox, metrics, unix_ms, pain_002)
+    responses = GatewayResponses(
+        database, vault, writer, outbox, metrics, unix_ms, pain_002, config.safe_refunds
+    )
     catch_up = partial(wait_for_ledger_height, books, wallet)
     screening.gate.follow_restores(witness, catch_up)
     routing = DirectoryRouter(
@@ -289,8 +287,11 @@ def _build_message_handlers(
     instant = InstantPayments(config.instant, offers, responses.metrics)
     ledger = _build_ledger_components(config, wallet, reporter, vault, instant)
     give_up_ms = config.give_up_s * 1_000
+    refunds = None
+    if config.safe_refunds:
+        refunds = RefundGate(screening, books, vault, bank, wallet.account)
     processor = PaymentProcessor(
-        ledger, books.database, routing, sender, bank, writer, zone, give_up_ms, screening
+        ledger, books.database, routing, sender, bank, writer, zone, give_up_ms, screening, refunds
     )
     handler = build_inquiry_handler(reporter, ledger, processor, responses, sender, incoming)
     return handler, processor
@@ -312,7 +313,7 @@ def _build_worker(
     parts = WorkerDependencies(
         database, vault, processor, attempts, responses, inquiries, unix_ms, shared_account
     )
-    parts = replace(parts, has_urgent_lane=config.instant)
+    parts = replace(parts, has_urgent_lane=config.instant, refunds=processor.refunds)
     return GatewayWorker(parts, config.open_after_s * 1_000)
 
 
@@ -378,15 +379,6 @@ def _check_periods(config: IsoConfig, wallet: Wallet) -> None:
         )
 
 
-def _build_duplicate_check(config: IsoConfig, wallet: Wallet, reporter: Reporter) -> DuplicateCheck:
-    books = reporter.books
-    if config.former_accounts is None:
-        return DuplicateCheck(wallet, books, OtherAccounts(wallet, books, reporter.bank))
-    check = DuplicateCheck(wallet, books)
-    check.former_accounts = [AccountId(bytes.fromhex(text)) for text in config.former_accounts]
-    return check
-
-
 def _build_ledger_components(
     config: IsoConfig, wallet: Wallet, reporter: Reporter, vault: Vault, instant: InstantPayments
 ) -> Ledger:
@@ -396,7 +388,7 @@ def _build_ledger_components(
     hold_for_ms = (config.hold_for_s * 1_000 or longest_ms) if config.may_wait else None
     books = reporter.books
     rules = NetworkRules(wallet, reporter.bank)
-    duplicate_check = _build_duplicate_check(config, wallet, reporter)
+    duplicate_check = build_duplicate_check(config, wallet, books, reporter.bank)
     agent = reporter.by.agent
     customers = CustomerCheck(books, vault, reporter.bank, agent, config.limits, wallet.now_ms)
     customers.warn_of_unknown_assets(wallet.terms.exponents)
@@ -486,12 +478,3 @@ def _read_payee_accounts(
     vault: Vault, bank: int, snapshot: ReadSnapshot, marks: Collection[str]
 ) -> Mapping[str, AccountId]:
     return find_accounts(snapshot.connection, vault, bank, marks)
-
-
-def _open_wallet(config: IsoConfig, books: BooksConfig) -> Wallet:
-    try:
-        network = NetworkFile.load(books.network)
-        signer = open_configured_signer(config.keystore, config.password)
-        return Wallet(network, signer, config.account or None, TokenFile(config.token))
-    except WalletError as error:
-        raise OperationalError(str(error)) from None

@@ -8,9 +8,10 @@ import asyncio
 import math
 import time
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -21,13 +22,17 @@ from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.errors import Refused
 from tallystick.services.database.store import payment_traces
-from tallystick.services.iso.delivery.responses import GatewayResponses
+from tallystick.services.iso.delivery.pending_reports import (
+    OUTCOME_UNKNOWN_TEXT,
+    report_pending_groups,
+)
+from tallystick.services.iso.delivery.responses import GatewayResponses, StatusUpdate
 from tallystick.services.iso.inquiries.responder import InquiryResponder
 from tallystick.services.iso.intake.file_intake import IntakeResult
 from tallystick.services.iso.messages import instant_terms
 from tallystick.services.iso.messages.message_ids import is_payment_message, list_message_keys
 from tallystick.services.iso.messages.payment_log import log_retry
-from tallystick.services.iso.messages.payment_status import PENDING, Verdict
+from tallystick.services.iso.messages.payment_status import BLOCKED, PENDING, Verdict
 from tallystick.services.iso.messages.status_requests import is_status_request
 from tallystick.services.iso.payment.payment_attempts import (
     PaymentAttempts,
@@ -36,6 +41,7 @@ from tallystick.services.iso.payment.payment_attempts import (
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
 from tallystick.services.iso.scheduler import BATCH_SIZE, SLOW_BATCH_S, YIELD_S, Lane
+from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import CallBatcher
 from tallystick.services.iso.store.message_queries import Traffic
@@ -88,6 +94,7 @@ class WorkerDependencies:
     """The paying account, if other instances may use the same store."""
     has_urgent_lane: bool = False
     """Whether instant payments and the answers to offers bypass all other messages."""
+    refunds: RefundGate | None = None
 
 
 class GatewayWorker:
@@ -107,7 +114,8 @@ class GatewayWorker:
         self._lanes = self._urgent, self._ordinary, self._status_requests
         """Each lane yields to those before it."""
         self._wakeups = {lane: asyncio.Event() for lane in self._lanes}
-        self._pending_reports = CallBatcher(self._report_pending_groups, BATCH_SIZE)
+        report_groups = partial(report_pending_groups, parts.answers, parts.vault)
+        self._pending_reports = CallBatcher(report_groups, BATCH_SIZE)
         self._error = ""
         self._error_s = 0.0
         self._is_draining = False
@@ -413,12 +421,13 @@ class GatewayWorker:
         parts = self._parts
         result = await parts.attempts.assign(payments, rejections)
         rejected = [(row, message) for row, message in payments if row.number in result.rejections]
-        await parts.processor.screen_rejected(rejected, result.rejections)
-        await parts.answers.send_final_statuses(
-            [(row, message, result.rejections[row.number]) for row, message in rejected]
-        )
+        screened = await parts.processor.screen_rejected(rejected, result.rejections)
+        statuses = screened if parts.refunds else result.rejections
         numbers = [row.number for row, _ in payments]
         await parts.database.write(message_store.reschedule, numbers, parts.now_ms() + RECHECK_MS)
+        await self._send_outcomes(
+            [(row, message, statuses[row.number]) for row, message in rejected]
+        )
         if result.unproven:
             await parts.database.write(record_unproven, result.unproven, parts.now_ms())
         for row, _ in result.moved:
@@ -427,6 +436,17 @@ class GatewayWorker:
             await self._process_payments(
                 {row.number: (row, message) for row, message in result.moved}
             )
+
+    async def _send_outcomes(self, updates: Sequence[StatusUpdate]) -> None:
+        """Send the final statuses and BLCK among these."""
+        parts = self._parts
+        await parts.answers.send_final_statuses([item for item in updates if item[2].is_final])
+        if parts.refunds and (blocked := [item for item in updates if item[2].status == BLOCKED]):
+            await parts.answers.send_blocked_statuses(blocked)
+            rows, now_ms = [row for row, _, _ in blocked], parts.now_ms()
+            is_new = any(now_ms - row.came_ms < URGENT_MS for row in rows)
+            delay_ms = FIRST_RECHECK_MS if is_new else RECHECK_MS
+            await parts.refunds.suspend_blocked(rows, now_ms + delay_ms)
 
     async def _handle_inquiries(self, inquiries: Sequence[PaymentWithRow]) -> None:
         """Answer non-payment messages, and reschedule those that have no final response yet."""
@@ -460,13 +480,13 @@ class GatewayWorker:
                     if lane.record_progress(next(iter(payments)), bool(verdicts), time.monotonic()):
                         wakeup.set()
                 latest_statuses |= verdicts
-                final_statuses = []
+                outcomes = []
                 for number, verdict in verdicts.items():
                     if needs_attempt_assignment(payments[number][1], verdict):
                         unassigned.append(unfinished.pop(number))
-                    elif verdict.is_final:
-                        final_statuses.append((*unfinished.pop(number), verdict))
-                await parts.answers.send_final_statuses(final_statuses)
+                    elif verdict.outcome.is_final:
+                        outcomes.append((*unfinished.pop(number), verdict))
+                await self._send_outcomes(outcomes)
         if unassigned:
             await self._assign_attempts(unassigned, latest_statuses)
         now_ms = parts.now_ms()
@@ -505,25 +525,6 @@ class GatewayWorker:
         """
         await self._pending_reports.submit(rows)
 
-    async def _report_pending_groups(
-        self, groups: Sequence[Sequence[message_store.MessageRow]]
-    ) -> AsyncGenerator[None, None]:
-        by_number = {row.number: row for group in groups for row in group}
-        unanswered = await self._parts.answers.list_unanswered(list(by_number))
-        rows = [row for number, row in by_number.items() if number in unanswered]
-        decrypted = await asyncio.to_thread(
-            message_store.decrypt_intact_rows, self._parts.vault, rows
-        )
-        await self._parts.answers.send_pending_statuses(
-            [
-                (row, message, OUTCOME_UNKNOWN_TEXT)
-                for row, message in decrypted
-                if message is not None and is_payment_message(message)
-            ]
-        )
-        for _ in groups:
-            yield None
-
 
 def _get_batch_size(lane: Lane[PaymentWithRow]) -> int:
     return lane.compute_limits(time.monotonic())[0]
@@ -531,6 +532,3 @@ def _get_batch_size(lane: Lane[PaymentWithRow]) -> int:
 
 def _list_queued(lane: Lane[PaymentWithRow]) -> list[message_store.MessageRow]:
     return [row for row, _ in islice(lane.queue.values(), _get_batch_size(lane))]
-
-
-OUTCOME_UNKNOWN_TEXT: Final = "The outcome of the payment is not known yet."

@@ -93,11 +93,12 @@ def check_missing_screening(network):
     balance_minor = bank.fetch_balance_minor()
     with stop_service(bank, "fraud"):
         bank.hub.answer_offer(incoming := send(other, bank))
-        assert read_codes(bank, other, pay(bank, other)) in ("AB03 AB03", "MS03 AB03")
+        unscreened = pay(bank, other, status="BLCK")
         assert read_codes(other, bank, incoming) == "AB05 AB03"
         rule = {"asset": "EUR", "tier": 3, "measure": "screening", "action": "reject"}
         bank.change_rules({"bank_rule": [rule | {"if_missing": "report", "wait": "2 s"}]})
         assert read_codes(bank, other, pay(bank, other, "6.00")) == "ACSC ACSC"
+    assert read_codes(bank, other, unscreened) in ("AB03 AB03", "MS03 AB03")
     assert bank.fetch_balance_minor() == balance_minor - 6_00
 
 

@@ -290,7 +290,7 @@ def test_chart_settles_payments_through_an_upgrade_and_backs_up(network, worker,
         uetr = hubs.send(b, a, 3_00, LISTED)
         hubs.wait_for(b, uetr, "pacs.002", "PDNG")
         confirm_hit(b)
-        hubs.wait_for(b, uetr, "pacs.002", "RJCT")
+        hubs.wait_for(b, uetr, "pacs.002", "BLCK")
 
         upgrade, rounds = (
             hub_stack.enter_context(ThreadPoolExecutor()).submit(replicated.upgrade),

@@ -17,15 +17,20 @@ def send(payer, payee, amount="5.00", debtor=None, creditor=None, **fields):
     return payer.hub.send_instant(*parties, amount, **fields)
 
 
-def pay(payer, payee, amount="5.00", refusal="", **fields):
+def pay(payer, payee, amount="5.00", refusal="", status="", **fields):
     payee.hub.answer_offer(order := send(payer, payee, amount, **fields), refusal)
-    payer.hub.wait_for_status(order)
+    payer.hub.wait_for_status(order, status)
     return order
 
 
 def read_codes(payer, payee, order):
     statuses = payer.hub.wait_for_status(order), payee.hub.wait_for_offer_status(order)
     return " ".join(status.reason or status.code for status in statuses)
+
+
+def find_originator(bank, order):
+    reports = bank.hub.find_messages("out", order.uetr, "pacs.002")
+    return next(report.find("AnyBIC") for report in reports if report.status.code == "RJCT")
 
 
 def trace(bank, order):
@@ -78,6 +83,8 @@ def check_offers(production, tmp_path):
                 r"verified.*time +\d", verify_proof(bank, settled, tmp_path / "proof"), re.DOTALL
             )
         refused = by_codes["AC04 AC04"]
+        assert find_originator(payer, refused) == payee.bic
+        assert find_originator(payer, by_codes["AB05 AB05"]) == payer.bic
         assert "gateway with ac04" in verify_proof(
             payer, refused, tmp_path / "proof", "--rejection"
         )
@@ -115,24 +122,27 @@ def check_payers_controls(production):
 def check_listed_debtor(payer, payee):
     """The debtor's account pays nothing more, under any name, until officers clear the hit."""
     blocked_minor, debtor = read_blocked_minor(payer), payer.hub.new_customer(payer.listed_name)
-    assert payer.hub.wait_for_status(pay(payer, payee, debtor=debtor)) == ("RJCT", "MS03")
+    blocked = pay(payer, payee, debtor=debtor, status="BLCK")
     wait_until_blocked(payer, blocked_minor + 5_00)
     hit, debtor = find_open_hit(payer, debtor.name), replace(debtor, name="Pia Ehrlich")
     assert payer.hub.wait_for_status(order := send(payer, payee, debtor=debtor)) == ("RJCT", "MS03")
     assert payee.hub.find_messages("offers", order.uetr) == []
     for officer in "olga", "omar":
+        assert ("RJCT", "MS03") not in payer.hub.list_statuses(blocked)
         decide(payer, officer, "clear", hit)
+    assert payer.hub.wait_for_status(blocked) == ("RJCT", "MS03")
     assert read_codes(payer, payee, pay(payer, payee, debtor=debtor)) == "ACSC ACSC"
 
 
 def check_sanctions_hits(production):
     bank, other = production.banks
     blocked_minor = read_blocked_minor(bank)
-    outgoing = pay(bank, other, "41.00", creditor=other.hub.new_customer(LISTED_PERSON))
+    creditor = other.hub.new_customer(LISTED_PERSON)
+    outgoing = pay(bank, other, "41.00", creditor=creditor, status="BLCK")
     incoming = pay(other, bank, "42.00", debtor=other.hub.new_customer(bank.listed_name))
-    assert "must not release the funds" in str(bank.query("bank", "setup", "--dry-run")["warnings"])
+    assert "release the funds" not in str(bank.query("bank", "setup", "--dry-run")["warnings"])
     check_listed_debtor(other, bank)
-    assert read_codes(bank, other, outgoing) == "MS03 AB03"
+    assert other.hub.wait_for_offer_status(outgoing) == ("RJCT", "AB03")
     assert read_codes(other, bank, incoming) == "ACSC ACWP"
     wait_until_blocked(bank, blocked_minor + 83_00)
     assert bank.hub.find_messages("received", incoming.uetr) == []
@@ -147,3 +157,4 @@ def check_sanctions_hits(production):
 
     wait_until(lambda: list_codes() == ["ACWP", "ACSC"], "the payee's hub has no ACSC")
     wait_until_blocked(bank, blocked_minor + 41_00)
+    assert bank.hub.query_status(outgoing) == ("BLCK", "")

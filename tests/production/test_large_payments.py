@@ -87,5 +87,5 @@ def test_approved_payment_is_screened_with_its_names(production: ProductionNetwo
 
     (hit,) = wait_until(find_hits, "the approved payment has no hit")
     olga.run("hits", "confirm", str(hit["case"]), hit["id"], "--reason", "Same company")
-    assert payer.hub.wait_for_status(order) == Status("RJCT", "MS03")
+    assert payer.hub.wait_for_status(order, "BLCK") == Status("BLCK")
     assert payee.fetch_balance_minor() == before_minor

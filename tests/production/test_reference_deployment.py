@@ -81,12 +81,12 @@ def test_screened_payment_reaches_the_other_settlement_account(
         assert fetch_root_balance(payee) == 0
 
 
-def test_payment_to_listed_party_is_rejected(production: ProductionNetwork) -> None:
+def test_payment_to_listed_party_is_blocked(production: ProductionNetwork) -> None:
     for payer, payee in permutations(production.banks):
         balance, creditor = payee.fetch_balance_minor(), payee.hub.new_customer(LISTED_PERSON)
         order = payer.hub.send(payer.hub.new_customer(), creditor, "9.00")
         confirm_hit(payer.staff["olga"], LISTED_PERSON)
-        assert payer.hub.wait_for_status(order) == Status("RJCT", "MS03")
+        assert payer.hub.wait_for_status(order, "BLCK") == Status("BLCK")
         assert payee.fetch_balance_minor() == balance
         assert payee.hub.find_messages("received", order.uetr) == []
 

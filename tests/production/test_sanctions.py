@@ -44,8 +44,9 @@ def test_confirmed_outgoing_payment_is_blocked_and_cannot_be_recalled(production
     hit = find_open_hit(payer, LISTED_PERSON)
     assert payer.hub.recall(order) == "PDCR"
     decide(payer, "olga", "confirm", hit)
-    assert payer.hub.wait_for_status(order) == Status("RJCT", "MS03")
+    assert payer.hub.wait_for_status(order, "BLCK") == Status("BLCK")
     wait_until_blocked(payer, blocked_minor + 31_00)
+    assert payer.hub.query_status(order) == Status("BLCK")
     _, status = payer.hub.pay(payer.hub.new_customer(), payee.hub.new_customer(), "1.00")
     assert status == Status("ACSC")
     assert_no_reason(production, order)

@@ -51,6 +51,7 @@ from tallystick.services.iso.status.next_step import (
     Signature,
     Step,
 )
+from tests.spec.search import search
 from tests.unit.network.iso20022.samples import DAY, UETR, sample_document
 
 INSTANCES = 2
@@ -171,6 +172,10 @@ class World(NamedTuple):
     forms: tuple[str, ...] = ("any",)
     """Every value that `payment_id` has had."""
     is_changing: bool = False
+    screened: frozenset[Order] = frozenset()
+    hit: str = ""
+    """The stored state of the listed creditor's hit. Only `refund_spec` screens."""
+    is_seized: bool = False
 
     def find_transaction(self, id_: bytes) -> Transaction | None:
         return next((item for item in self.ledger if item.id == id_), None)
@@ -195,6 +200,8 @@ class State(NamedTuple):
     paid: tuple[Order, ...] = ()
     reports: frozenset[tuple[Order, str]] = frozenset()
     """Every final status that the hub has received."""
+    decisions: frozenset[str] = frozenset()
+    """Everything that officers have decided, whatever the store remembers."""
 
 
 @dataclass(frozen=True)
@@ -381,6 +388,15 @@ class GatewayModel:
             elif (status == "ACSC") != (order.payment in payments):
                 return f"false {status}"
         return ""
+
+    def find_failure(self) -> tuple[str, object]:
+        """Search all states. Return the broken property and an example, or an empty string."""
+        result = search(self, states_max=500_000)
+        assert result.states > 1, "the gateway refuses both messages"
+        if result.violation:
+            return result.violation, result.trace
+        dead_end = self.find_dead_end()
+        return "no end" if dead_end else "", dead_end
 
     def find_dead_end(self) -> State | None:
         """Return a state from which no fault-free run gives the hub an end for both messages."""

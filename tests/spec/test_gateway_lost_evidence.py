@@ -1,7 +1,7 @@
 """Searches every combination of lost blocks around a payment's attempts and a recorded AM05.
 
 `gateway_spec` orders the events, but loses all blocks at once. Here the history is fixed, and each
-lookup fails on its own. The operator is truthful.
+lookup fails on its own. The operator is truthful, except about later attempts.
 """
 
 from dataclasses import replace
@@ -14,6 +14,7 @@ from tallystick.network.proofs.uetr_ids import list_attempt_ids
 from tallystick.services.iso.status import attempts, comparison
 from tallystick.services.iso.status.comparison import Evidence, OtherUses, Rival
 from tallystick.services.iso.status.lookups import (
+    Foreign,
     MarkerUse,
     PaymentUse,
     Remembered,
@@ -93,8 +94,43 @@ def iter_duplicate_failures():
                 yield "no end"
 
 
+def iter_resolution_failures():
+    """The first attempt is lost, and an operator says "not paid" whatever became of the others."""
+    uses = PAID, PaymentUse(HELD), MISSED, REFUSED, Unused()
+    for later, has_open_message in product(product(uses, repeat=2), (False, True)):
+        may_settle = has_open_message or any(use in uses[:2] for use in later)
+        for lookups in product(*map(list_later_views, later)):
+            is_known = not any(isinstance(lookup, Unavailable | Foreign) for lookup in lookups)
+            objection = attempts.find_unpaid_objection(lookups, has_open_message)
+            if may_settle and not objection:
+                yield "false RJCT"
+            if objection and is_known and not may_settle:
+                yield "no end"
+
+
+def list_later_views(use):
+    has_ended = use in (PAID, MISSED, REFUSED)
+    return [*(list_views(use) if has_ended else [use, Unavailable("")]), Foreign(b"", (use,))]
+
+
+def iter_dated_request_failures():
+    """An attempt has missed the second day. A message for the third may be on its way."""
+    markers = list_views(MarkerUse(MissedDate(IDS[0], DAYS[1]).note))
+    for day, marker, unpaid in product(DAYS, markers, ([], DAYS[1:2], DAYS[1:])):
+        status = attempts.find_dated_status(MISSED_DATE, day, marker, unpaid)
+        if status.is_final and day > DAYS[1] and day not in unpaid:
+            yield "false RJCT"
+        if not status.is_final and isinstance(marker, Remembered) and day in unpaid:
+            yield "no end"
+
+
 def find_failures():
-    return {*iter_attempt_failures(), *iter_duplicate_failures()}
+    return {
+        *iter_attempt_failures(),
+        *iter_duplicate_failures(),
+        *iter_resolution_failures(),
+        *iter_dated_request_failures(),
+    }
 
 
 def test_every_message_ends_with_a_true_status_whichever_blocks_are_lost():
@@ -125,6 +161,22 @@ def ignore_resolution(evidence, uses):
     return replace(evidence, is_resolved_as_paid=None), uses
 
 
+def trust_operator(_, has_open_message):
+    return (), has_open_message
+
+
+def take_unknown_for_unused(lookups, has_open_message):
+    return [lookup for lookup in lookups if lookup != Unavailable("")], has_open_message
+
+
+def ignore_stored_dates(rejection, day, marker, _):
+    return rejection, day, marker, []
+
+
+def take_lost_date_for_missed(rejection, day, marker, _):
+    return rejection, day, marker, [day]
+
+
 @pytest.mark.parametrize(
     ("module", "name", "distort", "failure"),
     [
@@ -134,6 +186,10 @@ def ignore_resolution(evidence, uses):
         (attempts, "confirm_rejection", take_resolved_for_unpaid, "false RJCT"),
         (comparison, "correct_duplicate_status", ignore_derived_id, "false RJCT"),
         (comparison, "correct_duplicate_status", ignore_resolution, "no end"),
+        (attempts, "find_unpaid_objection", trust_operator, "false RJCT"),
+        (attempts, "find_unpaid_objection", take_unknown_for_unused, "false RJCT"),
+        (attempts, "find_dated_status", ignore_stored_dates, "no end"),
+        (attempts, "find_dated_status", take_lost_date_for_missed, "false RJCT"),
     ],
 )
 def test_search_finds_planted_bug(monkeypatch, module, name, distort, failure):

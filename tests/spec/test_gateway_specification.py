@@ -18,7 +18,6 @@ from tallystick.services.iso.status.lookups import (
 )
 from tallystick.services.iso.status.next_step import Answer, Facts, Holder
 from tests.spec.gateway_spec import PAYEE, GatewayModel, Order, Scenario
-from tests.spec.search import search
 
 WITH_UETR, WITHOUT_UETR = Order(), Order(has_uetr=False)
 OTHER = Order(transaction_id="T2", creditor="Boucherie")
@@ -42,14 +41,7 @@ def build_model(pair: str, payment_id: str, proof: str, faults: str) -> GatewayM
 
 
 def find_failure(*case: str) -> tuple[str, object]:
-    """Return the broken property and an example, or an empty string."""
-    model = build_model(*case)
-    result = search(model, states_max=500_000)
-    assert result.states > 1, "the gateway refuses both messages"
-    if result.violation:
-        return result.violation, result.trace
-    dead_end = model.find_dead_end()
-    return "no end" if dead_end else "", dead_end
+    return build_model(*case).find_failure()
 
 
 def list_cases():

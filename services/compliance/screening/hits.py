@@ -15,6 +15,7 @@ from sqlalchemy import ColumnElement, Connection, bindparam, case, func, insert,
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.compliance.screening.gateway_wakeups import wake_gateway_messages
 from tallystick.services.compliance.screening.signed_log import read_policy
 from tallystick.services.database.store.access_log import (
     OPERATOR_AUTHOR,
@@ -344,6 +345,7 @@ def _set_hit_state(
     connection.execute(
         payments.values(due_ms=0, is_waived=False, approved_action=None, first_approver=None)
     )
+    wake_gateway_messages(connection, hit_id, now_ms)
 
 
 def _encrypt_hit(vault: Vault, hit: Hit) -> dict[str, bytes]:

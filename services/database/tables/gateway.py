@@ -70,6 +70,8 @@ MESSAGES: Final = Table(
     Column("unproven_id", LargeBinary),
     Column("unproven_ms", BigInteger),
     Column("is_resolved_as_paid", Boolean),
+    Column("refused_by", String),
+    Column("refusal_code", String),
 )
 """Received messages, in order of arrival.
 
@@ -81,6 +83,7 @@ MESSAGES: Final = Table(
 - `is_urgent`: true if `instant_terms.is_urgent`, and otherwise NULL.
 - `unproven_id`, `unproven_ms`: the ledger id whose evidence is missing, and since when.
 - `is_resolved_as_paid`: an operator's resolution (`unproven_messages`), or NULL.
+- `refused_by`, `refusal_code`: the BIC or name of the payee's bank and its reason, if it refused.
 """
 for _name in SearchTokens._fields:
     Index(f"iso_messages_{_name}", MESSAGES.c[_name])

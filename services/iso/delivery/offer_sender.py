@@ -139,8 +139,10 @@ def _to_final_result(reply: Row | DeliveryFailure) -> Row | DeliveryFailure:
     elif reply.kind is ReplyKind.OFFERS_UNSUPPORTED:
         verdict = instant_terms.NOT_SUPPORTED
     elif reply.is_final:
-        return DeliveryFailure(instant_terms.normalize_refusal_code(reply.code), reply.message)
+        code = instant_terms.normalize_refusal_code(reply.code)
+        return DeliveryFailure(code, reply.message, is_reply=reply.is_reply)
     else:
         text = f"The payee's bank could not be reached: {reply.message}"
         return DeliveryFailure(BANK_UNREACHABLE, text)
-    return DeliveryFailure(verdict.reason or "", verdict.text or "")
+    is_reply = verdict is instant_terms.NOT_SUPPORTED
+    return DeliveryFailure(verdict.reason or "", verdict.text or "", is_reply=is_reply)

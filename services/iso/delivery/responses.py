@@ -15,12 +15,10 @@ from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.iso20022 import status_writer
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.iso20022.values import Return
-from tallystick.network.iso20022.versions import PAIN_001_2009
-from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.delivery.corruption_notice import build_corruption_notice
 from tallystick.services.iso.delivery.outbox import Contents, Outbox
+from tallystick.services.iso.delivery.status_documents import StatusDocuments
 from tallystick.services.iso.messages.file_rejection import (
     INVALID_FILE,
     NOT_ACCEPTED_REASON,
@@ -28,9 +26,12 @@ from tallystick.services.iso.messages.file_rejection import (
 )
 from tallystick.services.iso.messages.message_ids import get_uetr, response_message_id
 from tallystick.services.iso.messages.payment_log import log_file_rejection, log_status
-from tallystick.services.iso.messages.payment_status import DUPLICATE_UETR, PENDING, Verdict
+from tallystick.services.iso.messages.payment_status import (
+    BLOCKED,
+    PENDING,
+    Verdict,
+)
 from tallystick.services.iso.metrics import GatewayMetrics
-from tallystick.services.iso.status.comparison import DATE_NOT_LATER
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import SharedLookup
 from tallystick.services.iso.store.message_numbers import get_row_number
@@ -40,6 +41,7 @@ from tallystick.services.iso.store.stored_messages import (
     decrypt_intact,
     split_subject_ids,
 )
+from tallystick.services.iso.store.withheld_rejections import read_awaited_messages
 from tallystick.services.personal_data.identifiers import ANYBODY
 from tallystick.services.personal_data.vault import EncryptionInput, PersonId, SubjectErased, Vault
 from tallystick.services.sql.connections import Database
@@ -49,10 +51,6 @@ StatusCheck = Callable[[Sequence[message_store.MessageRow]], Awaitable[Sequence[
 
 CONFIRMED_MAX: Final = 10_000
 """Number of its own latest statuses that a process repeats without asking the ledger again."""
-SECOND_RETURN_TEXT: Final = (
-    "This payment has another return, and only one can settle. Request its status with a pacs.028. "
-    "Send any rest with `tallystick refund` or Wallet.refund, which cannot exceed the payment."
-)
 
 log = structlog.get_logger("iso")
 
@@ -82,13 +80,10 @@ class GatewayResponses:
         metrics: GatewayMetrics,
         now_ms: Callable[[], int],
         pain_002: bool = False,
+        safe_refunds: bool = False,
     ) -> None:
-        """Set up the responses of one gateway.
-
-        Args:
-            pain_002: Answer a pain.001 with pain.002. Version 03 always gets pain.002.
-        """
-        self._use_pain_002 = pain_002
+        """Set up the responses of one gateway. `StatusDocuments` describes the two settings."""
+        self.documents = StatusDocuments(writer, pain_002, safe_refunds)
         self._database = database
         self._vault = vault
         self._writer = writer
@@ -136,6 +131,12 @@ class GatewayResponses:
             await self.send_interim_replies(
                 await asyncio.to_thread(self._build_status_replies, warnings), supersede=True
             )
+
+    async def send_blocked_statuses(self, updates: Sequence[StatusUpdate]) -> None:
+        """Send BLCK once for each of these payments, in place of its PDNG."""
+        replies = await asyncio.to_thread(self._build_status_replies, updates)
+        await self.send_interim_replies(replies, supersede=True)
+        self._notify_waiters({reply.row.number: [reply.content] for reply in replies})
 
     async def send_interim_replies(self, replies: Sequence[Reply], supersede: bool = False) -> None:
         """Store and publish interim responses, except for messages that already have a response.
@@ -312,11 +313,11 @@ class GatewayResponses:
         return {row.number: row for row in rows}
 
     async def list_open_messages(self, numbers: Sequence[int]) -> list[message_store.MessageRow]:
-        """Return those of these messages that have no final response yet."""
+        """Return those of these messages that have neither a final response nor BLCK."""
         return await self._open_rows.list_values(numbers)
 
     async def _read_open_rows(self, numbers: Sequence[int]) -> dict[int, message_store.MessageRow]:
-        rows = await self._database.read(message_store.read_open_messages, numbers)
+        rows = await self._database.read(read_awaited_messages, numbers)
         return {row.number: row for row in rows}
 
     async def wait_for_final_responses(
@@ -357,7 +358,7 @@ class GatewayResponses:
         reference = rejection.reference or name
         writer = self._writer
         now = self._now()
-        if rejection.message is not None and self._should_use_pain_002(rejection.message):
+        if rejection.message is not None and self.documents.should_use_pain_002(rejection.message):
             reason = INVALID_FILE if rejection.reason == NOT_ACCEPTED_REASON else rejection.reason
             content = status_writer.build_initiation_rejection(
                 writer, rejection.message, reason, rejection.sentence, now, message_id
@@ -416,43 +417,11 @@ class GatewayResponses:
             # the recorded one.
             detail = "warning" if verdict.is_warning else verdict.reason or ""
             message_id = response_message_id(row.key, verdict.status + detail)
-            content = self._build_status_report(row.key, message, verdict, now, message_id)
+            content = self.documents.build_response(row.key, message, verdict, now, message_id)
             replies.append(
                 Reply(row, verdict.status, message_id, content, verdict, get_uetr(message))
             )
         return replies
-
-    def _build_status_report(
-        self, key: bytes, message: Message, verdict: Verdict, now: datetime, message_id: str
-    ) -> bytes:
-        """Return the pacs.002 or pain.002 that reports a payment's status."""
-        writer = self._writer
-        entry = verdict.entry
-        uetr = parsed.uetr if message.order and (parsed := parse_uetr_id(key)) else None
-        settled_at = verdict.settlement_time
-        status = status_writer.Status(verdict.status, verdict.reason, verdict.text)
-        is_conflict = verdict.reason == DUPLICATE_UETR and verdict is not DATE_NOT_LATER
-        if is_conflict and isinstance(message.content, Return):
-            status = status._replace(text=SECOND_RETURN_TEXT)
-        if self._should_use_pain_002(message):
-            return status_writer.build_order_status_report(
-                writer, message, message.order, status, now, message_id, entry, uetr
-            )
-        return status_writer.build_payment_status_report(
-            writer,
-            message,
-            message.order or None,
-            *status,
-            now,
-            message_id,
-            settled=settled_at,
-            entry=entry,
-            derived_uetr=uetr,
-        )
-
-    def _should_use_pain_002(self, message: Message) -> bool:
-        name = message.name
-        return name == PAIN_001_2009 or (self._use_pain_002 and name.startswith("pain.001"))
 
     def _encrypt_replies(self, replies: Sequence[Reply]) -> list[message_store.Answer]:
         now_ms = self._now_ms()
@@ -469,7 +438,8 @@ class GatewayResponses:
         """Count and log the responses that this instance was the first to store."""
         replies_by_id = {reply.number: reply for reply in replies}
         for reply in (replies_by_id[entry.name] for entry in stored):
-            self.metrics.responses.labels(reply.status).inc()
+            status = PENDING if reply.status == BLOCKED else reply.status  # only the hub may know
+            self.metrics.responses.labels(status).inc()
             if reply.verdict is not None:
                 self.metrics.count_status(reply.verdict, reply.row.came_ms)
                 log_status(reply.row.key, reply.uetr, reply.verdict)

@@ -124,6 +124,8 @@ class DeliveryFailure:
     """The ISO 20022 reason code if the failure is final, or empty if it can be retried."""
     message: str
     kind: ReplyKind = ReplyKind.OTHER
+    is_reply: bool = False
+    """Whether the other bank itself has given this reason."""
 
     @property
     def is_final(self) -> bool:
@@ -511,7 +513,7 @@ def _verify_response(
     """
     messages = _index_messages(batch)
     results: dict[bytes, DeliveryFailure] = {
-        item.id: DeliveryFailure(item.code, item.sentence, decode_reply_kind(item))
+        item.id: DeliveryFailure(item.code, item.sentence, decode_reply_kind(item), is_reply=True)
         for item in response.not_taken
     }
     for accepted in response.taken:

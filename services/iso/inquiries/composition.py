@@ -4,6 +4,7 @@ from tallystick.services.iso.delivery.offer_statuses import OfferStatuses
 from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.inquiries.payment_finder import PaymentFinder
 from tallystick.services.iso.inquiries.received_statuses import ReceivedStatuses
+from tallystick.services.iso.inquiries.refund_statuses import RefundStatuses
 from tallystick.services.iso.inquiries.requested_statuses import RequestedStatuses
 from tallystick.services.iso.inquiries.responder import InquiryHandler, NoticeSender
 from tallystick.services.iso.inquiries.shared_reads import SharedReads
@@ -32,7 +33,9 @@ def build_inquiry_handler(
         return PaymentFinder(reads, ledger.transactions.forms)
 
     received = ReceivedStatuses(vault, bank, writer.agent)
-    requested = RequestedStatuses(books, create_finder(), received, incoming)
+    finder, gate = create_finder(), processor.refunds
+    refunds = None if gate is None else RefundStatuses(finder, gate, ledger.refusals)
+    requested = RequestedStatuses(books, finder, received, incoming, refunds)
     return InquiryHandler(
         vault,
         create_finder(),

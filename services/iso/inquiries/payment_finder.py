@@ -18,12 +18,19 @@ from tallystick.network.proofs.uetr_ids import (
 )
 from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.inquiries.shared_reads import SharedReads
-from tallystick.services.iso.messages.payment_status import PENDING, RECALLED, REJECTED, Verdict
+from tallystick.services.iso.messages.payment_status import (
+    COVERED,
+    PENDING,
+    RECALLED,
+    REJECTED,
+    Verdict,
+)
 from tallystick.services.iso.messages.transaction_ids import (
     derive_transaction_uetr,
     get_ledger_uetr,
 )
 from tallystick.services.iso.payment.declared_forms import DeclaredForms
+from tallystick.services.iso.status.attempts import find_dated_status
 from tallystick.services.iso.status.claims import Standing, classify_claim
 from tallystick.services.iso.status.comparison import (
     REUSED_TRANSACTION_ID,
@@ -31,27 +38,24 @@ from tallystick.services.iso.status.comparison import (
     find_inquiry_status,
     get_id_status,
 )
-from tallystick.services.iso.status.lookups import Unused
-from tallystick.services.iso.status.markers import Claim
+from tallystick.services.iso.status.lookups import Remembered, Unused
+from tallystick.services.iso.status.markers import Claim, MissedDate
 from tallystick.services.iso.status.next_step import ORIGINAL_LOST
 from tallystick.services.iso.store import message_store
 
-COVERED: Final = "AG03"
-"""The reason for rejecting a pacs.008 that a pacs.009 with the same UETR settles."""
-
 _NOT_ON_LEDGER: Final = Verdict(PENDING, None, "The payment has not reached the ledger yet.")
 _OUTCOME_UNKNOWN: Final = Verdict(PENDING, None, "The outcome of the payment is not known yet.")
-_MESSAGE_LOST: Final = Verdict(
+_HIT_UNKNOWN: Final = Verdict(
+    PENDING,
+    None,
+    "A restore has lost this payment's message, and another has its id. An operator must run "
+    "`tallystick iso resolve --not-paid` with this UETR.",
+)
+MESSAGE_LOST: Final = Verdict(
     PENDING, None, "Resend the payment's message to get its status. It is paid at most once."
 )
 _UETR_NEEDED: Final = Verdict(
     PENDING, None, "This TxId has not been received without a UETR. Give the payment's UETR."
-)
-_DATE_NOT_RECEIVED: Final = Verdict(
-    PENDING,
-    None,
-    "This UETR was rejected for an earlier value date, and has not been received with this one. It "
-    "is safe to resend it: it is paid at most once.",
 )
 
 
@@ -64,6 +68,8 @@ class FoundPayment(NamedTuple):
     row: message_store.MessageRow | None
     recall_status: str = ""
     """The response to a recall, if the payment is not identified and must not be cancelled."""
+    duplicate: message_store.MessageRow | None = None
+    """The stored message whose AM05 points to this payment, if `row` is not set."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,8 +90,10 @@ class PaymentFinder:
             return payment._replace(verdict=correction or payment.verdict)
         if payment and payment.key and payment.row is None and payment.verdict.status == REJECTED:
             is_recalled = payment.verdict.reason == RECALLED.reason
-            if not is_recalled and await self.reads.may_have_lost_hits():
-                return payment._replace(verdict=_MESSAGE_LOST, recall_status="PDCR")
+            is_resolved = payment.duplicate and payment.duplicate.is_resolved_as_paid is False
+            if not (is_recalled or is_resolved) and await self.reads.may_have_lost_hits():
+                verdict = _HIT_UNKNOWN if payment.duplicate else MESSAGE_LOST
+                return payment._replace(verdict=verdict, recall_status="PDCR")
         return payment
 
     async def _find_claimed(self, original: Original) -> FoundPayment | None:
@@ -114,18 +122,19 @@ class PaymentFinder:
         standing = message and classify_claim(claim, message)
         if claim is None or standing is Standing.OWNER or derived_uetr not in (uetr, claim.uetr):
             return payment
+        row = payment.row if payment else None
         if claim.uetr != derived_uetr:  # later payments with other UETRs may share the TxId
             text = f"This TxId was first used with the UETR {claim.uetr}. Give the payment's UETR."
-            return FoundPayment(b"", Verdict(PENDING, None, text), None, "RJCR")
+            return FoundPayment(b"", Verdict(PENDING, None, text), None, "RJCR", row)
         if uetr != claim.uetr:
             if standing in (Standing.REUSED, Standing.POSSIBLE_COPY):
                 verdict = REUSED_TRANSACTION_ID if claim.content_hash else ORIGINAL_LOST
-                return FoundPayment(b"", verdict, None, "RJCR")
+                return FoundPayment(b"", verdict, None, "RJCR", row)
             return await self._find_by_uetr(original, claim.uetr)
         if payment and message:  # after a restore, a different message may have the payment's key
             lookup = (await self.reads.ledger_ids.get_many([payment.key]))[payment.key]
             if not isinstance(lookup, Unused):
-                return FoundPayment(payment.key, get_id_status(lookup), None)
+                return FoundPayment(payment.key, get_id_status(lookup), None, duplicate=payment.row)
         return payment
 
     async def _find_by_uetr(self, original: Original, uetr: str) -> FoundPayment | None:
@@ -140,15 +149,19 @@ class PaymentFinder:
         if await self.reads.unassigned.get(derive_attempt_id(payment.key, 1)):
             return payment._replace(verdict=_NOT_ON_LEDGER)
         if original.settlement_date is not None:
-            dates = await self.reads.missed_dates.get_many([payment.key])
-            missed_date = dates.get(payment.key, date.max)
-            if missed_date is None:
-                payment = payment._replace(verdict=_OUTCOME_UNKNOWN)
-            elif missed_date < original.settlement_date:
-                payment = payment._replace(verdict=_DATE_NOT_RECEIVED)
+            verdict = await self._find_dated_status(payment, original.settlement_date)
+            payment = payment._replace(verdict=verdict)
         # A message may have been assigned to the next attempt in the meantime.
         latest = await self._select_payment(original, uetr)
         return payment if latest is None or latest.key == payment.key else latest
+
+    async def _find_dated_status(self, payment: FoundPayment, day: date) -> Verdict:
+        marker_id = MissedDate.derive_id(payment.key)
+        marker = (await self.reads.ledger_ids.get_many([marker_id]))[marker_id]
+        unpaid_dates = []
+        if isinstance(marker, Remembered):
+            unpaid_dates = await self.reads.list_unpaid_dates(payment.key, payment.row)
+        return find_dated_status(payment.verdict, day, marker, unpaid_dates)
 
     async def current_status(self, row: message_store.MessageRow) -> Verdict:
         """Return the ledger's status of a stored payment."""
@@ -172,7 +185,7 @@ class PaymentFinder:
             for first_id, payment in payments.items()
             if not name or return_id not in (named_id, first_id)
         ]
-        return min(candidates, key=lambda payment: payment.verdict.status == REJECTED, default=None)
+        return min(candidates, key=lambda payment: payment.verdict.has_failed, default=None)
 
     async def _find_latest_attempts(self, uetr: str) -> dict[bytes, FoundPayment]:
         """Return the latest attempt of each payment with a UETR, by its first attempt's id."""
@@ -206,5 +219,5 @@ class PaymentFinder:
         if defers_to_id(verdict):  # it may have taken the key of a lost message
             lookup = (await self.reads.ledger_ids.get_many([row.key]))[row.key]
             if status := find_inquiry_status(verdict, lookup, row.is_resolved_as_paid):
-                return FoundPayment(row.key, status, None)
+                return FoundPayment(row.key, status, None, duplicate=row)
         return FoundPayment(row.key, verdict, row)

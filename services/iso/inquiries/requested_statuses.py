@@ -9,15 +9,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from tallystick.network.iso20022.values import AskedPayment, PaymentIds
+from tallystick.network.iso20022.values import AskedPayment, Original, PaymentIds
 from tallystick.network.proofs.uetr_ids import UetrId, parse_uetr_id
 from tallystick.network.wire.errors import Refused
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.delivery.offer_statuses import OfferStatuses
 from tallystick.services.iso.inquiries.payment_finder import FoundPayment, PaymentFinder
 from tallystick.services.iso.inquiries.received_statuses import DIRECTION_NEEDED, ReceivedStatuses
+from tallystick.services.iso.inquiries.refund_statuses import RefundStatuses
 from tallystick.services.iso.messages.message_ids import is_return_id
-from tallystick.services.iso.messages.payment_status import PENDING, REJECTED, Verdict
+from tallystick.services.iso.messages.payment_status import PENDING, Verdict
 from tallystick.services.iso.messages.transaction_ids import get_ledger_uetr
 from tallystick.services.iso.payment.payment_lookup import describe_gap
 
@@ -58,6 +59,11 @@ class RequestedStatuses:
     finder: PaymentFinder
     received: ReceivedStatuses
     offers: OfferStatuses
+    refunds: RefundStatuses | None = None
+
+    async def find_payment(self, original: Original) -> FoundPayment | None:
+        """Return an outgoing payment, with the status to report for it."""
+        return await (self.refunds or self.finder).find(original)
 
     async def find(self, requests: Sequence[AskedPayment]) -> dict[AskedPayment, RequestedStatus]:
         """Return the answer for each of any number of payments."""
@@ -93,7 +99,7 @@ class RequestedStatuses:
     async def _find_sent(self, request: AskedPayment) -> FoundPayment | None:
         original = request.original
         try:
-            payment = await self.finder.find(original) if get_ledger_uetr(original) else None
+            payment = await self.find_payment(original) if get_ledger_uetr(original) else None
             is_identified = original.ids.uetr or (payment and payment.key)
             if is_identified or self.received.names_other_sender(request):
                 return payment
@@ -111,10 +117,10 @@ class RequestedStatuses:
         if not isinstance(id_, UetrId):
             return FoundPayment(b"", id_, None) if id_ else None
         ids = PaymentIds(None, None, None, id_.uetr)
-        payment = await self.finder.find(
+        payment = await self.find_payment(
             replace(request.original, ids=ids, message_name=id_.message_type)
         )
-        if payment and payment.row and payment.verdict.status != REJECTED:
+        if payment and payment.row and not payment.verdict.has_failed:
             return payment
         text = f"This id was used with the UETR {id_.uetr}. Give the payment's UETR."
         return FoundPayment(b"", Verdict(PENDING, None, text), None)

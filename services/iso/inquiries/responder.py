@@ -24,7 +24,6 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.status_writer import build_recall_resolution, build_rejection_file
 from tallystick.network.iso20022.values import (
     BusinessDayRequest,
-    CustomerTransfer,
     Original,
     Recall,
     RecalledPayment,
@@ -40,7 +39,7 @@ from tallystick.services.iso.delivery.received_offers import ReceivedOffers
 from tallystick.services.iso.delivery.responses import Reply
 from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundNotice
 from tallystick.services.iso.inquiries.business_days import business_days
-from tallystick.services.iso.inquiries.payment_finder import COVERED, FoundPayment, PaymentFinder
+from tallystick.services.iso.inquiries.payment_finder import FoundPayment, PaymentFinder
 from tallystick.services.iso.inquiries.recall_responses import (
     DECLINED,
     build_response_notices,
@@ -57,6 +56,8 @@ from tallystick.services.iso.inquiries.status_reports import (
 from tallystick.services.iso.inquiries.stored_statuses import LEDGER_UNAVAILABLE, NOT_CONFIRMED
 from tallystick.services.iso.messages.message_ids import PAYMENT_CONTENT_TYPES, response_message_id
 from tallystick.services.iso.messages.payment_status import (
+    BLOCKED,
+    COVERED,
     DUPLICATE_UETR,
     REJECTED,
     SETTLED,
@@ -69,6 +70,7 @@ from tallystick.services.iso.payment.payment_processor import Ledger
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.report_requests import generate_requested_reports
 from tallystick.services.iso.status.comparison import get_id_status
+from tallystick.services.iso.status.refunds import needs_cover
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import Key, Side, existing_keys
 from tallystick.services.personal_data.vault import Vault
@@ -325,7 +327,7 @@ class InquiryHandler:
         settle any more.
         """
         name = (original.message_name or "")[:8]
-        key, verdict, row, _ = payment
+        key, verdict, row = payment.key, payment.verdict, payment.row
         uetr = _extract_uetr(key)
         if verdict.status == SETTLED or verdict.reason == DUPLICATE_UETR:
             return key, verdict
@@ -333,7 +335,9 @@ class InquiryHandler:
         is_payment_type = any(content_type[:8] == name for content_type in PAYMENT_CONTENT_TYPES)
         names = [name] if is_payment_type else ["pacs.008", "pacs.009"]
         keys = [key, *(derive_payment_id(message_name, uetr) for message_name in names)]
-        if verdict.reason == COVERED or await self._needs_cover_payment(row):
+        if verdict.reason == COVERED or (
+            row and needs_cover(await self.finder.reads.messages.get(row))
+        ):
             keys = [cover_id]  # the cover moves the money, and may still arrive
         cancelled: set[bytes] = set()
         while keys:
@@ -368,17 +372,11 @@ class InquiryHandler:
             if status is not None and status.is_waiting and verdict.status == REJECTED:
                 return key, status  # screening withholds the rejection of this attempt
             return last_id, verdict
-        if status is None or (status.is_unverifiable and outcome.status == SETTLED):
+        if status is None or status.status == BLOCKED:
+            return key, outcome
+        if status.is_unverifiable and outcome.status == SETTLED:
             return key, outcome  # a recall must not wait for an operator
         return key, status
-
-    async def _needs_cover_payment(self, row: message_store.MessageRow | None) -> bool:
-        """Return whether a stored payment is a pacs.008 that a covering pacs.009 settles."""
-        if row is None:
-            return False
-        message = await self.finder.reads.messages.get(row)
-        content = None if message is None else message.content
-        return isinstance(content, CustomerTransfer) and content.settlement_method == "COVE"
 
     async def _request_return(
         self,
@@ -492,7 +490,7 @@ class InquiryHandler:
         if not isinstance(message.content, StatusRequest):
             fail_invariant("the gateway's own status request is invalid")
         original = message.content.payments[0].original
-        payment = await self.finder.find(replace(original, message_name=message_type))
+        payment = await self.statuses.find_payment(replace(original, message_name=message_type))
         if payment is None:
             return None
         verdict = payment.verdict

@@ -5,23 +5,25 @@ Nothing is cached: every result is read after it was requested.
 
 import asyncio
 from collections.abc import Sequence
+from datetime import date
 from typing import Final
 
 from sqlalchemy import Connection
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import AskedPayment
-from tallystick.network.proofs.uetr_ids import UetrId, parse_uetr_id
+from tallystick.network.proofs.uetr_ids import UetrId, derive_attempt_id, parse_uetr_id
 from tallystick.services.compliance.restores.reopening import read_restored_ms
 from tallystick.services.compliance.screening.hits import holds_back_hits
 from tallystick.services.iso.inquiries.payment_search import search_sent_payment
 from tallystick.services.iso.inquiries.stored_statuses import StoredStatuses
+from tallystick.services.iso.messages.execution_dates import value_date
 from tallystick.services.iso.messages.message_ids import (
     PAYMENT_CONTENT_TYPES,
     derive_message_key,
     is_payment_message,
 )
-from tallystick.services.iso.messages.payment_status import Verdict
+from tallystick.services.iso.messages.payment_status import BLOCKED, Verdict
 from tallystick.services.iso.payment.approval_requests import status_for_approval
 from tallystick.services.iso.payment.payment_attempts import needs_attempt_assignment
 from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
@@ -32,6 +34,8 @@ from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import SharedLookup
 from tallystick.services.iso.store.message_store import MessageRow
 from tallystick.services.iso.store.store_ownership import owner
+from tallystick.services.iso.store.unproven_messages import list_unpaid_messages
+from tallystick.services.iso.store.withheld_rejections import find_blocked_numbers
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.connections import Database
 
@@ -56,7 +60,6 @@ class SharedReads:
         self.messages = SharedLookup(self._decrypt_messages, CALLS_MAX)
         self.searches = SharedLookup(self._search_payments, CALLS_MAX)
         self.ledger_ids = SharedLookup(ledger.before.look_up, CALLS_MAX)
-        self.missed_dates = SharedLookup(ledger.before.fetch_missed_value_dates, CALLS_MAX)
         self.claims = SharedLookup(processor.transaction_claims.find_claims, CALLS_MAX)
         self.own_claims = SharedLookup(self._make_claims, CALLS_MAX)
         self.final_statuses = SharedLookup(self._check_final_statuses, CALLS_MAX)
@@ -65,6 +68,8 @@ class SharedReads:
 
     async def may_have_lost_hits(self) -> bool:
         """Return whether a restore may have lost an undecided hit."""
+        if self._processor.refunds:
+            return bool(await self._database.read(read_restored_ms))
         return await self._database.read(_may_have_lost_hits)
 
     async def correct_duplicate(self, row: MessageRow) -> Verdict | None:
@@ -73,6 +78,12 @@ class SharedReads:
         if message is None or not isinstance(lookup, MarkerUse):
             return None
         return await self._stored_statuses.correct_duplicate((row, message), lookup)
+
+    async def list_unpaid_dates(self, id_: bytes, holder: MessageRow | None) -> list[date]:
+        """Return the value dates of an attempt's message and of those resolved as unpaid."""
+        rows = await self._database.read(list_unpaid_messages, derive_attempt_id(id_, 1))
+        messages = await self._decrypt_messages([*rows, holder] if holder else rows)
+        return [value_date(message) for message in messages.values()]
 
     async def _read_rows(self, keys: Sequence[bytes]) -> dict[bytes, MessageRow]:
         return await self._database.read(message_store.find_messages, keys)
@@ -107,9 +118,13 @@ class SharedReads:
         self, rows: Sequence[MessageRow]
     ) -> dict[MessageRow, Verdict | None]:
         """Return the statuses of the payments that are on the ledger or await approval."""
+        statuses: dict[MessageRow, Verdict | None] = {}
+        if self._processor.refunds:  # only the worker ends a block
+            blocked = await self._database.read(find_blocked_numbers, [row.number for row in rows])
+            statuses = {row: Verdict(BLOCKED) for row in rows if row.number in blocked}
+            rows = [row for row in rows if row.number not in blocked]
         messages = await self._decrypt_messages(rows)
         verdicts = await self._fetch_statuses(list(messages.items()))
-        statuses = {}
         for row in rows:
             verdict = verdicts.get(row.number)
             if row not in messages:

@@ -67,6 +67,7 @@ def write_status_report(
         settled=settled,
         entry=entry,
         derived_uetr=uetr,
+        originator=verdict.originator,
     )
 
 

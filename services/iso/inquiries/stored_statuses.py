@@ -7,7 +7,7 @@ record also prevents a second payment if the ledger's history is incomplete.
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -41,6 +41,7 @@ from tallystick.services.iso.payment.payment_lookup import may_bank_have_paid
 from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
 from tallystick.services.iso.payment.step_plan import plan_steps
+from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.status.comparison import (
     Evidence,
     Match,
@@ -56,6 +57,7 @@ from tallystick.services.iso.status.lookups import (
     Unused,
     is_settled_payment,
 )
+from tallystick.services.iso.status.refunds import refuses_only_message
 from tallystick.services.iso.store.message_store import MessageRow, decrypt_intact_rows
 from tallystick.services.personal_data.vault import Vault
 
@@ -127,7 +129,8 @@ class StoredStatuses:
                 log.error("a stored status differs from the ledger", payment=row.key.hex())
                 self.answers.metrics.damaged_records.inc()
             statuses.append(CheckedStatus((row, message), verdict, is_confirmed))
-        return statuses
+        gate = self.processor.refunds
+        return await _apply_refund_rule(gate, statuses, responses) if gate else statuses
 
     async def correct_duplicate(self, payment: PaymentWithRow, lookup: Lookup) -> Verdict | None:
         """Return a rejection if a message that no claim contests has an AM05 without a payment."""
@@ -256,8 +259,26 @@ class StoredStatuses:
         return lookups | await self.ledger.refusals.reject_unused_ids(rejections)
 
 
+async def _apply_refund_rule(
+    gate: RefundGate,
+    statuses: Sequence[CheckedStatus],
+    responses: Mapping[int, list[tuple[str, bytes]]],
+) -> list[CheckedStatus]:
+    """Correct the rejections that were stored before `safe_refunds`, or before a hit was known."""
+    verdicts = {status.payment[0].number: status.verdict for status in statuses}
+    verdicts = await gate.withhold((item.payment for item in statuses), verdicts, is_repeat=True)
+    results = []
+    for (row, message), stored, is_confirmed in statuses:
+        verdict = verdicts[row.number]
+        has_status = any(b"<TxSts>" in content for _, content in responses.get(row.number, ()))
+        is_same = verdict.status == stored.status and has_status != refuses_only_message(verdict)
+        results.append(CheckedStatus((row, message), verdict, is_confirmed and is_same))
+    return results
+
+
 def _parse_own_status(message: Message, response: bytes) -> Verdict | None:
     """Return the final status in a response, unless the response names another payment."""
     status, uetr = parse_status(response), get_uetr(message) or ""
     is_foreign = b"<OrgnlUETR>" in response and uetr.encode() not in response
-    return None if status is None or status.status == PENDING or is_foreign else Verdict(*status)
+    verdict = None if status is None else Verdict(*status)
+    return verdict if verdict and verdict.is_final and not is_foreign else None

@@ -13,9 +13,14 @@ from tallystick.wallet.core.bank_changes import BankDecline
 SETTLED: Final = "ACSC"
 REJECTED: Final = "RJCT"
 PENDING: Final = "PDNG"
+BLOCKED: Final = "BLCK"
+"""The payment has failed, and its funds must not be refunded (`status.refunds`)."""
 
 DUPLICATE_UETR: Final = "AM05"
 """Duplication: an earlier message had the same UETR but different content."""
+COVERED: Final = "AG03"
+"""The reason for rejecting a pacs.008 that a pacs.009 with the same UETR settles."""
+DECLINED: Final = "MS03"
 UNKNOWN_CURRENCY: Final = "AM03"
 NOT_FUNDED: Final = "AM04"
 TOO_LATE: Final = "AB03"
@@ -47,10 +52,23 @@ class Verdict:
     """How long the payment needs no attention, if that is known."""
     is_unverifiable: bool = False
     """The evidence for a final status may be lost, so an operator can resolve the message."""
+    rejection: "Verdict | None" = None
+    """The status that a BLCK withholds."""
+    originator: str | None = None
+    """The BIC or name of the payee's bank, if it has openly refused the payment."""
 
     @property
     def is_final(self) -> bool:
-        return self.status != PENDING
+        return self.status not in (PENDING, BLOCKED)
+
+    @property
+    def has_failed(self) -> bool:
+        return self.status in (REJECTED, BLOCKED)
+
+    @property
+    def outcome(self) -> "Verdict":
+        """The status that the payment would have if its funds were not blocked."""
+        return self.rejection or self
 
     @property
     def settlement_time(self) -> datetime | None:
@@ -65,8 +83,8 @@ class Verdict:
 
     @property
     def allows_later_attempt(self) -> bool:
-        """Whether the payment may have another attempt. AM05 hides the status of its id."""
-        return self.has_missed_date or self.reason == DUPLICATE_UETR
+        """Whether the payment may have another attempt. AM05 and BLCK hide the status of its id."""
+        return self.has_missed_date or self.reason == DUPLICATE_UETR or self.status == BLOCKED
 
 
 HELD: Final = Verdict(PENDING, None, "The payment is held for manual review.", is_waiting=True)
@@ -101,6 +119,11 @@ AWAITS_APPROVAL: Final = Verdict(
 APPROVAL_DECLINED: Final = Verdict(REJECTED, "DS04", "The bank did not approve the payment.")
 APPROVAL_EXPIRED: Final = Verdict(REJECTED, TOO_LATE, "The payment was not approved in time.")
 RECALLED: Final = Verdict(REJECTED, "DS02", "The payment was recalled before it was made.")
+NEEDS_COVER: Final = Verdict(
+    REJECTED,
+    COVERED,
+    "Settlement method COVE moves no funds. Send the covering pacs.009 to settle this payment.",
+)
 DATE_WITHDRAWN: Final = Verdict(
     REJECTED,
     AFTER_CUTOFF,
@@ -129,7 +152,7 @@ _ISO_REASON_CODES: Final = {
     RejectReason.CANCELLED: "DS02",
     RejectReason.NOBODY_DECIDED: TOO_LATE,
     # "Reason not specified". A regulatory or blocked-account code would tip off the customer.
-    RejectReason.DECLINED: "MS03",
+    RejectReason.DECLINED: DECLINED,
     RejectReason.LIMIT_EXCEEDED: "AM14",
     RejectReason.REVOKED: "DS02",
     RejectReason.NOT_FUNDED: NOT_FUNDED,
@@ -141,6 +164,12 @@ _ISO_REASON_CODES: Final = {
     RejectReason.UNSETTLED_AT_CLOSE: UNSETTLED_AT_CLOSE,
     RejectReason.NOT_A_SETTLEMENT_ACCOUNT: "AG01",
 }
+_TEXTS: Final = {
+    RejectReason.NOBODY_DECIDED: "The held payment was not released before its deadline.",
+    RejectReason.CANCELLED: "The held payment was cancelled.",
+    RejectReason.KEYS_REPLACED: "The payer's keys were replaced while the payment was held.",
+}
+"""The ledger's own texts say that the funds are free again, but a hit may have blocked them."""
 _REPORTED_AS: Final = {
     # The customer must not be able to tell a reviewer's decision from another control.
     RejectReason.DENIED: RejectReason.DECLINED,
@@ -157,13 +186,15 @@ def pending_status(reason: RejectReason | None) -> Verdict:
 
 def expired_status(reason: RejectReason) -> Verdict:
     """Return the RJCT status for a payment that has expired on the ledger for `reason`."""
-    return Verdict(REJECTED, _ISO_REASON_CODES.get(reason, TOO_LATE), reason.sentence)
+    text = _TEXTS.get(reason, reason.sentence)
+    return Verdict(REJECTED, _ISO_REASON_CODES.get(reason, TOO_LATE), text)
 
 
 def ledger_rejection_status(reason: RejectReason) -> Verdict:
     """Return the RJCT status for a payment that the ledger has rejected for `reason`."""
     reason = _REPORTED_AS.get(reason, reason)
-    return Verdict(REJECTED, _ISO_REASON_CODES.get(reason, "NARR"), reason.sentence)
+    text = _TEXTS.get(reason, reason.sentence)
+    return Verdict(REJECTED, _ISO_REASON_CODES.get(reason, "NARR"), text)
 
 
 def bank_decline_status(decline: BankDecline) -> Verdict:
@@ -189,7 +220,7 @@ def recorded_rejection_status(code: str) -> Verdict:
         return RECALLED
     if code == APPROVAL_DECLINED.reason:
         return APPROVAL_DECLINED
-    if code == _ISO_REASON_CODES[RejectReason.DECLINED]:
+    if code == DECLINED:
         return ledger_rejection_status(RejectReason.DECLINED)
     if code == AFTER_CUTOFF:
         return gateway_rejection_status(

@@ -8,7 +8,11 @@ from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, I
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.money import asset_decimals
-from tallystick.services.iso.messages.payment_status import Verdict, gateway_rejection_status
+from tallystick.services.iso.messages.payment_status import (
+    NEEDS_COVER,
+    Verdict,
+    gateway_rejection_status,
+)
 
 
 def resolve_ledger_amount(message: Message, exponents: Mapping[str, int]) -> Amount | Verdict:
@@ -18,11 +22,7 @@ def resolve_ledger_amount(message: Message, exponents: Mapping[str, int]) -> Amo
     """
     match message.content:
         case CustomerTransfer(settlement_method="COVE"):
-            return gateway_rejection_status(
-                "AG03",
-                "Settlement method COVE moves no funds. Send the covering pacs.009 to settle "
-                "this payment.",
-            )
+            return NEEDS_COVER
         case CustomerTransfer(amount=amount) | BankTransfer(amount=amount) | Return(amount=amount):
             return to_ledger_amount(amount, exponents)
         case Initiation(batches=(batch,)) if batch.orders:

@@ -33,7 +33,6 @@ from tallystick.services.iso.messages.payment_status import (
     DATE_WITHDRAWN,
     QUEUED,
     RECALLED,
-    REJECTED,
     RETURN_WITHDRAWN,
     Verdict,
     bank_decline_status,
@@ -47,7 +46,7 @@ from tallystick.services.iso.payment.payment_lookup import (
     find_outcome_for_used_id,
     select_possibly_used_ids,
 )
-from tallystick.services.iso.status.comparison import get_id_status
+from tallystick.services.iso.status.comparison import get_id_status, has_failed
 from tallystick.services.iso.status.lookups import (
     Foreign,
     Lookup,
@@ -156,7 +155,7 @@ class DuplicateCheck:
                         continue
                     if await self._other_accounts.is_customer_payment(payer, _get_deadline_ms(use)):
                         continue
-                    if _has_failed(use):
+                    if has_failed(use):
                         if next_id := next_attempt_id(attempt_id):
                             ids_by_attempt[next_id] = id_
                         # After any other rejection, the payer may have paid under a new UETR.
@@ -352,7 +351,7 @@ def _combine_with_remembered_use(indexed: Lookup, error: Archived) -> Lookup:
     use = error.use if isinstance(error, UsedBefore) else None
     if use is None or not (use.is_settled or use.has_failed):
         return Unavailable(error.sentence) if isinstance(indexed, Unused) else indexed
-    if is_settled_payment(indexed) or (use.has_failed and _has_failed(indexed)):
+    if is_settled_payment(indexed) or (use.has_failed and has_failed(indexed)):
         return indexed
     return Remembered(use.is_settled, error.sentence)
 
@@ -362,15 +361,9 @@ def _rank_lookup(lookup: Lookup) -> tuple[bool, ...]:
     return (
         isinstance(lookup, Unused),
         not is_settled_payment(lookup),
-        _has_failed(lookup),
+        has_failed(lookup),
         not isinstance(lookup, Remembered),
     )
-
-
-def _has_failed(lookup: Lookup) -> bool:
-    if isinstance(lookup, Remembered):
-        return not lookup.is_settled
-    return get_id_status(lookup).status == REJECTED
 
 
 def _may_be_withdrawn(id_: bytes, payment: PaymentUse) -> bool:

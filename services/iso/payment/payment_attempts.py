@@ -48,6 +48,7 @@ from tallystick.services.iso.status.markers import MissedDate
 from tallystick.services.iso.status.next_step import Action, Facts, Holder
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.stored_messages import decrypt_messages
+from tallystick.services.iso.store.withheld_rejections import find_blocked_numbers
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.connections import Database
 
@@ -79,7 +80,7 @@ def needs_attempt_assignment(message: Message, verdict: Verdict) -> bool:
     """Return whether a status may belong to an earlier attempt, so that it must not be reported
     before `PaymentAttempts.assign` confirms it.
     """
-    return verdict.allows_later_attempt and get_uetr(message) is not None
+    return verdict.outcome.allows_later_attempt and get_uetr(message) is not None
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +112,7 @@ class PaymentAttempts:
                 continue
             if attempt.id == row.key:
                 status = confirm_rejection(
-                    rejections[row.number], attempt.lookup, row.is_resolved_as_paid
+                    rejections[row.number].outcome, attempt.lookup, row.is_resolved_as_paid
                 )
                 if status.is_final:
                     result.rejections[row.number] = status
@@ -149,12 +150,15 @@ class PaymentAttempts:
             id_, _, lookup = attempts[row.number]
             candidates.append(Candidate(row, message, id_, Evidence(lookup, rival=Rival.STORED)))
         evidence = await self._statuses.gather_evidence(candidates)
+        holders = (attempts[row.number].holder for row, _ in payments)
+        numbers = [holder.number for holder in holders if holder]
+        blocked = await self._database.read(find_blocked_numbers, numbers)
         facts = {}
         for row, message in payments:
             id_, holder, _ = attempt = attempts[row.number]
             facts[row.number] = Facts(
                 evidence[row.number],
-                holder=_HOLDERS.get(holder.state, Holder.SIGNED) if holder else Holder.NONE,
+                holder=_classify_holder(holder, blocked),
                 is_later_attempt=id_ != derive_message_key(message),
                 standing=await self._fetch_standing(message, attempt),
             )
@@ -292,3 +296,11 @@ class PaymentAttempts:
     ) -> list[Message | None]:
         pairs = [(row.people, row.sealed) for row in rows]
         return await asyncio.to_thread(decrypt_messages, self._vault, pairs)
+
+
+def _classify_holder(holder: message_store.MessageRow | None, blocked: set[int]) -> Holder:
+    if holder is None:
+        return Holder.NONE
+    if holder.number in blocked:  # it may stay open permanently
+        return Holder.ANSWERED
+    return _HOLDERS.get(holder.state, Holder.SIGNED)

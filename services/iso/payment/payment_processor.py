@@ -26,15 +26,11 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.database.store.approvals import StoredApproval
 from tallystick.services.database.store.customer_payments import add_customer_payments
-from tallystick.services.iso.delivery.first_copy import parse_conflict
 from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundPayment, SendResults
 from tallystick.services.iso.messages.bank_codes import is_same_bank
 from tallystick.services.iso.messages.payment_status import (
     AWAITS_APPROVAL,
-    BANK_UNREACHABLE,
-    DUPLICATE_UETR,
     HELD,
-    PENDING,
     Verdict,
     gateway_rejection_status,
     ledger_rejection_status,
@@ -43,6 +39,10 @@ from tallystick.services.iso.payment.approval_requests import PaymentApprovals, 
 from tallystick.services.iso.payment.approval_stage import ApprovalStage
 from tallystick.services.iso.payment.customer_check import CustomerCheck
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
+from tallystick.services.iso.payment.delivery_obstacles import (
+    explain_delivery_failure,
+    list_open_refusals,
+)
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.early_payments import should_accept_early
 from tallystick.services.iso.payment.file_claims import FileClaims
@@ -74,13 +74,15 @@ from tallystick.services.iso.payment.step_plan import (
 )
 from tallystick.services.iso.payment.transaction_claims import TransactionClaims
 from tallystick.services.iso.payment.value_dates import ValueDates
+from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.screening.screener import MessageScreening
 from tallystick.services.iso.status.comparison import get_id_status
 from tallystick.services.iso.status.lookups import Lookup, Lookups, Unused
 from tallystick.services.iso.status.markers import Claim
-from tallystick.services.iso.status.next_step import Action, PeerConflict
+from tallystick.services.iso.status.next_step import Action
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import Row
+from tallystick.services.iso.store.withheld_rejections import record_refusals
 from tallystick.services.sql.connections import Database
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.keys.external import run_batch_signing
@@ -126,6 +128,7 @@ class PaymentProcessor:
         zone: tzinfo,
         give_up_ms: int,
         screening: MessageScreening,
+        refunds: RefundGate | None = None,
     ) -> None:
         """Set up payment processing for one bank.
 
@@ -135,6 +138,7 @@ class PaymentProcessor:
             writer: The identifiers of the bank in the messages that it writes.
             zone: The time zone in which the network's days begin.
             give_up_ms: The age at which a payment that has not reached the ledger is rejected.
+            refunds: None without `safe_refunds`.
         """
         self._ledger = ledger
         self._wallet = ledger.wallet
@@ -165,6 +169,10 @@ class PaymentProcessor:
         screening.is_instant = ledger.instant.has_deadline
         self.withhold = partial(screening.withhold_rejections, ledger.wallet.account)
         self.screen_rejected = partial(screening.screen_rejected, ledger.wallet.account)
+        self.refunds = refunds
+        if refunds is not None:
+            self.withhold = partial(refunds.withhold)
+            self.screen_rejected = partial(refunds.screen_rejected)
         self._lost = LostRecords(ledger.wallet, self.statuses, ledger.customers, screening)
 
     async def pay(
@@ -193,9 +201,9 @@ class PaymentProcessor:
             async for verdicts in reports:
                 await self._ledger.approvals.close(
                     {
-                        digests[number]: verdict
+                        digests[number]: verdict.outcome
                         for number, verdict in verdicts.items()
-                        if number in digests and verdict.is_final
+                        if number in digests and verdict.outcome.is_final
                     }
                 )
                 self._ledger.instant.count(payments, verdicts, self._wallet.now_ms())
@@ -431,7 +439,7 @@ class PaymentProcessor:
         for payment in ready:
             result = results.get(payment.row.key)
             if isinstance(result, DeliveryFailure) and not may_omit_message(payment):
-                obstacle = self._explain_delivery_failure(payment.row, result)
+                obstacle = explain_delivery_failure(result, self._submitter.is_overdue(payment.row))
                 stopped.append(((payment.row, payment.message), obstacle))
                 failed.append(payment)
                 if isinstance(obstacle, Verdict) and not obstacle.is_final:
@@ -440,6 +448,8 @@ class PaymentProcessor:
                 delivered.append(payment)
             else:
                 delivered.append(replace(payment, root=result.root, evidence=result))
+        if failed and self.refunds:
+            await self._record_refusals(failed, results)
         payable = [payment for payment in delivered if not payment.needs_approval]
         sign = self._approval_stage.sign_payments
         signed = await run_batch_signing(self._wallet.signer, sign, payable) if payable else {}
@@ -486,22 +496,10 @@ class PaymentProcessor:
             result if isinstance(result, DeliveryFailure) else next(results) for result in messages
         ]
 
-    def _explain_delivery_failure(
-        self, row: message_store.MessageRow, failure: DeliveryFailure
-    ) -> Verdict | PeerConflict:
-        """Return the obstacle to a payment whose message was not delivered to the payee's bank."""
-        if failure.code == DUPLICATE_UETR:
-            conflict = parse_conflict(failure.message)
-            return PeerConflict(conflict is None or conflict.may_be_paid, failure.message)
-        if failure.is_final:
-            return gateway_rejection_status(failure.code, failure.message)
-        if self._submitter.is_overdue(row):
-            return gateway_rejection_status(
-                BANK_UNREACHABLE, f"The payee's bank could not be reached: {failure.message}"
-            )
-        return Verdict(
-            PENDING, None, f"The payee's bank has not accepted the message yet: {failure.message}"
-        )
+    async def _record_refusals(self, failed: Sequence[RoutedPayment], results: SendResults) -> None:
+        names = {int(bank.id): bank.name for bank in self._wallet.banks}
+        if refusals := list_open_refusals(failed, results, self._writer.agent, names):
+            await self._database.write(record_refusals, refusals)
 
 
 async def _run_concurrently(jobs: Sequence[Coroutine[object, object, None]]) -> None:

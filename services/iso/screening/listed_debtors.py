@@ -1,6 +1,6 @@
 """Stops the payments of a debtor who has an open hit in a rejected instant payment.
 
-The hub learns of that rejection before officers decide, and may already have released the funds.
+The hub learns of that failure before officers decide, and the debtor may try again at once.
 The debtor is identified by account, so that another spelling of the name does not get through.
 """
 
@@ -11,11 +11,12 @@ from sqlalchemy import Connection, select
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.services.compliance.screening.hits import ScreenedParty, load_hits
-from tallystick.services.database.tables.gateway import MESSAGES, State
+from tallystick.services.database.tables.gateway import MESSAGES
 from tallystick.services.database.tables.screening import BLOCKED, HITS
 from tallystick.services.iso.messages.instant_terms import is_instant
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.withheld_rejections import IS_AWAITED
 from tallystick.services.personal_data.vault import Vault
 
 _HITS: Final = (
@@ -23,7 +24,7 @@ _HITS: Final = (
     .join(HITS, HITS.c.id == BLOCKED.c.hit)
     .join(MESSAGES, MESSAGES.c.key == BLOCKED.c.payment)
 )
-_OPEN_HITS: Final = _HITS.where(HITS.c.state == "open", MESSAGES.c.state == int(State.ENDED))
+_OPEN_HITS: Final = _HITS.where(HITS.c.state == "open", ~IS_AWAITED)
 
 
 class ListedDebtors:

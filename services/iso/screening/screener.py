@@ -5,6 +5,7 @@ whether it must wait before it reports a rejection or delivers a message.
 """
 
 import asyncio
+import math
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import islice
@@ -79,8 +80,7 @@ class MessageScreening:
         if not self._holds_back_hits or not rows:
             return set()
         keys = _list_request_keys(payer, rows)
-        if await self._database.read(self._count_pending, keys):
-            await self._wait_until_screened(keys)
+        await self.wait_for_results(payer, rows)
 
         def read_undecided(connection: Connection) -> set[int]:
             ids = find_undecided_ids(connection, payer, [row.key for row in rows])
@@ -117,11 +117,21 @@ class MessageScreening:
         """Have the payments screened that were rejected without a request, because a bank must
         report attempts. Return the statuses like `withhold_rejections`.
         """
+        rejected = await self.report_attempts(payer, payments, verdicts)
+        return await self.withhold_rejections(payer, rejected, verdicts)
+
+    async def report_attempts(
+        self,
+        payer: bytes,
+        payments: Sequence[tuple[MessageRow, Message]],
+        verdicts: dict[int, Verdict],
+    ) -> list[tuple[MessageRow, Message]]:
+        """Store a request for each unsigned, rejected payment that has none, and return those."""
         numbers = {number for number, verdict in verdicts.items() if verdict.status == REJECTED}
         rejected = [item for item in payments if item[0].number in numbers and not item[0].signed]
         if rejected and (rejected := await self._database.read(self._select_new, payer, rejected)):
             await self._database.write_durably(self.add_attempts, payer, rejected)
-        return await self.withhold_rejections(payer, rejected, verdicts)
+        return rejected
 
     async def screen_refused(self, payer: bytes, chunks: Iterable[bytes]) -> None:
         """Have the readable payments of a refused file screened as attempts. Their keys depend on
@@ -145,9 +155,15 @@ class MessageScreening:
         self, connection: Connection, payer: bytes, payments: Sequence[tuple[MessageRow, Message]]
     ) -> None:
         """Store the parties of payments that are not submitted, unless they are stored already."""
+        self.replace_attempts(connection, payer, self._select_new(connection, payer, payments))
+
+    def replace_attempts(
+        self, connection: Connection, payer: bytes, payments: Sequence[tuple[MessageRow, Message]]
+    ) -> None:
+        """Have the parties of these unpaid messages screened, whatever their earlier results."""
         requests = [
             self._build_request(attempt_request_key(payer, row.key), row, message, self._now_ms())
-            for row, message in self._select_new(connection, payer, payments)
+            for row, message in payments
         ]
         add_requests(connection, self._vault, requests)
 
@@ -191,6 +207,14 @@ class MessageScreening:
             raise SubjectErased("cannot screen a payment: one of its parties has just been erased")
         return keys
 
+    async def wait_for_results(
+        self, payer: bytes, rows: Sequence[MessageRow], timeout_s: float = math.inf
+    ) -> None:
+        """Wait until these messages' requests are screened, unless the fraud service is down."""
+        keys = _list_request_keys(payer, rows)
+        if await self._database.read(self._count_pending, keys):
+            await self._wait_until_screened(keys, time.monotonic() + timeout_s)
+
     async def wait_for_large_batch(self, keys: Sequence[bytes]) -> None:
         """Wait until these requests are screened, if there are more than `UNWAITED_MAX`."""
         if len(keys) > UNWAITED_MAX:
@@ -216,7 +240,7 @@ class MessageScreening:
         payer, people = split_request_key(key)[0], split_subject_ids(row.people)
         return ScreeningRequest(key, self._bank, payer, None, until_ms, people, parties)
 
-    async def _wait_until_screened(self, keys: Sequence[bytes]) -> None:
+    async def _wait_until_screened(self, keys: Sequence[bytes], until_s: float = math.inf) -> None:
         """Wait until the fraud service has screened these requests, unless it is down.
 
         This fills the service's cache, so that a large file does not delay the bank's other
@@ -226,8 +250,8 @@ class MessageScreening:
         results.wake()
         pending_count = len(keys)
         deadline_s = time.monotonic() + STALL_S
-        while pending_count and time.monotonic() < deadline_s:
-            await results.wait(STALL_S / 10, INTERVAL_S)
+        while pending_count and (remaining_s := min(deadline_s, until_s) - time.monotonic()) > 0:
+            await results.wait(min(STALL_S / 10, remaining_s), INTERVAL_S)
             previous_count = pending_count
             pending_count = await self._database.read(self._count_pending, keys)
             if pending_count < previous_count:

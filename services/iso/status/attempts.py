@@ -3,14 +3,44 @@
 `payment.payment_attempts` looks up the attempts and the markers of their missed dates.
 """
 
+from collections.abc import Collection, Iterable
+from datetime import date
+from typing import Final
+
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.proofs.uetr_ids import list_attempt_ids, next_attempt_id
 from tallystick.services.iso.messages.execution_dates import value_date
 from tallystick.services.iso.messages.message_ids import derive_message_key, get_uetr
-from tallystick.services.iso.messages.payment_status import Verdict
-from tallystick.services.iso.status.comparison import REUSED_UETR, defers_to_id, get_id_status
-from tallystick.services.iso.status.lookups import Lookup, Remembered, Unavailable, Unused, get_note
+from tallystick.services.iso.messages.payment_status import PENDING, Verdict
+from tallystick.services.iso.status.comparison import (
+    REUSED_UETR,
+    defers_to_id,
+    get_id_status,
+    has_failed,
+)
+from tallystick.services.iso.status.lookups import (
+    Foreign,
+    Lookup,
+    Remembered,
+    Unavailable,
+    Unused,
+    get_note,
+)
 from tallystick.services.iso.status.markers import MissedDate
+
+_DATE_UNKNOWN: Final = Verdict(PENDING, None, "The outcome of the payment is not known yet.")
+_DATE_NOT_RECEIVED: Final = Verdict(
+    PENDING,
+    None,
+    "This UETR was rejected for an earlier value date, and has not been received with this one. It "
+    "is safe to resend it: it is paid at most once.",
+)
+_DATE_LOST: Final = Verdict(
+    PENDING,
+    None,
+    "This UETR has missed a value date whose record is lost. Resend the payment, and have an "
+    "operator run `tallystick iso resolve`.",
+)
 
 
 def find_earliest_attempt(message: Message, key: bytes | None) -> bytes:
@@ -56,3 +86,34 @@ def confirm_rejection(
     if isinstance(lookup, Unused) and rejection.has_missed_date:  # the validators were behind
         return get_id_status(lookup)
     return rejection
+
+
+def find_dated_status(
+    rejection: Verdict, day: date, date_marker: Lookup, unpaid_dates: Collection[date]
+) -> Verdict:
+    """Return the answer to a status request for a value date, if the latest attempt has missed one.
+
+    `unpaid_dates` replace a lost marker. They are the dates of the attempt's own message and of
+    those that an operator has resolved as not paid.
+    """
+    if isinstance(date_marker, Unused):
+        return rejection
+    if isinstance(date_marker, Remembered):
+        return rejection if day <= max(unpaid_dates, default=date.min) else _DATE_LOST
+    if (missed_date := MissedDate.decode_note(get_note(date_marker))) is None:
+        return _DATE_UNKNOWN
+    return rejection if day <= missed_date else _DATE_NOT_RECEIVED
+
+
+def find_unpaid_objection(later_attempts: Iterable[Lookup], has_open_message: bool) -> str:
+    """Return why an operator cannot resolve a message as not paid, or an empty string.
+
+    The hub would refund the payment, so each later attempt must be provably unused or rejected.
+    `has_open_message` says whether the store has a message that can still use one of their ids.
+    """
+    for lookup in later_attempts:
+        if isinstance(lookup, Unavailable | Foreign):
+            return f"the outcome of a later attempt is unknown: {lookup.reason}"
+        if not (isinstance(lookup, Unused) or has_failed(lookup)):
+            return "a later attempt has settled or is pending; once it has settled, use --paid"
+    return "a later attempt is being paid; wait for its outcome" if has_open_message else ""

@@ -177,6 +177,12 @@ _UNVERIFIABLE: Final = Verdict(
     recheck_ms=60_000,
     is_unverifiable=True,
 )
+_AWAITS_RESOLUTION: Final = Verdict(
+    PENDING,
+    None,
+    "Do not pay again: this payment may have settled under another id. Request the earlier "
+    "message's status, or have an operator run `tallystick iso resolve` with this UETR.",
+)
 
 
 def compare_message(evidence: Evidence) -> Comparison:
@@ -259,6 +265,23 @@ def correct_duplicate_status(evidence: Evidence, uses: OtherUses) -> Verdict | N
         is_unused = isinstance(uses.derived, Unused) or defers_to_id(get_id_status(uses.derived))
         may_be_paid = uses.may_have_unclaimed_form or uses.may_bank_have_paid or not is_unused
     return None if may_be_paid else NEITHER_PAID
+
+
+def resolve_duplicate_status(is_resolved_as_paid: bool | None) -> Verdict:
+    """Return the status of a message whose AM05 points to no transaction with its own id.
+
+    Only an operator can tell whether it was a separate payment or an altered resend.
+    """
+    if is_resolved_as_paid is None:
+        return _AWAITS_RESOLUTION
+    return Verdict(SETTLED) if is_resolved_as_paid else RESOLVED_AS_UNPAID
+
+
+def has_failed(lookup: Lookup) -> bool:
+    """Return whether a transaction has used up an id without settling."""
+    if isinstance(lookup, Remembered):
+        return not lookup.is_settled
+    return get_id_status(lookup).status == REJECTED
 
 
 def _find_settled_status(lookup: Lookup) -> Verdict | None:

@@ -56,8 +56,8 @@ T = TypeVar("T")
 
 KIND: Final = "iso"
 """The record kind of the links between these messages and their data subjects."""
-INTERIM_STATUSES: Final = ("PDNG", "PDCR")
-"""The statuses of interim responses, which are followed by a final one."""
+INTERIM_STATUSES: Final = ("PDNG", "PDCR", "BLCK")
+"""The statuses of interim responses, which a final one replaces."""
 KEYS_PER_QUERY_MAX: Final = 500
 """Maximum number of keys in one SQL condition."""
 
@@ -442,11 +442,6 @@ def read_messages(
         for row in map(_to_message_row, connection.execute(query, {"numbers": chunk}))
         if row.number in requested
     ]
-
-
-def read_open_messages(connection: Connection, numbers: Sequence[int]) -> list[MessageRow]:
-    """Return those of these messages that have no final response yet."""
-    return read_messages(connection, numbers, MESSAGES.c.state != State.ENDED)
 
 
 def open_keys(connection: Connection, names: Iterable[str]) -> list[bytes]:

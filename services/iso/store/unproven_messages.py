@@ -63,10 +63,20 @@ def list_unresolved_messages(connection: Connection, ids: Sequence[bytes] = ()) 
     return sorted(find_messages(connection, keys).values(), key=lambda row: row.number)
 
 
-def record_resolution(connection: Connection, row: MessageRow, is_paid: bool, now_ms: int) -> None:
+def list_unpaid_messages(connection: Connection, first_id: bytes) -> list[MessageRow]:
+    """Return the messages of a payment that an operator has resolved as not paid."""
+    query = select(MESSAGES.c.key).filter_by(unproven_id=first_id, is_resolved_as_paid=False)
+    keys = connection.scalars(query.limit(LISTED_MAX)).all()
+    return list(find_messages(connection, keys).values())
+
+
+def record_resolution(
+    connection: Connection, row: MessageRow, is_paid: bool, now_ms: int, has_id_failed: bool = False
+) -> None:
     """Record whether a message was paid, and make it and the others with its id due.
 
-    The same transaction appends the resolution to the bank's access log.
+    The same transaction appends the resolution to the bank's access log. With `has_id_failed`, the
+    message cannot get another's ACSC, so both may be resolved as paid under a later attempt.
 
     Raises:
         Refused: It is resolved already, or another message with its id is resolved as paid.
@@ -76,7 +86,7 @@ def record_resolution(connection: Connection, row: MessageRow, is_paid: bool, no
     _log_resolution(connection, row, id_, is_paid, now_ms)  # writers lock the log before any row
     rivals = select(MESSAGES.c.is_resolved_as_paid).where(MESSAGES.c.unproven_id == id_)
     resolutions = connection.scalars(rivals.order_by(MESSAGES.c.number).with_for_update()).all()
-    if is_paid and any(resolutions):
+    if is_paid and any(resolutions) and not has_id_failed:
         raise bad_field_error("another message with this UETR is already resolved as paid")
     statement = update(MESSAGES).where(is_message(row.number), _IS_UNRESOLVED)
     statement = statement.values(unproven_id=id_, is_resolved_as_paid=is_paid)

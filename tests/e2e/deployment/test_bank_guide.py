@@ -282,7 +282,7 @@ def test_check_reports_expired_tokens_and_unfinished_setup(banks: Banks, monkeyp
     config = banks.path("bank-a", "iso/iso.toml")
     with edited(config, lambda text: text.replace(b"= true", b"= false")):
         results = checks.BankChecks(banks.path("bank-a", "")).check_files()
-        assert {"approvals", "incoming"} <= {finding.subject for _, finding in results}
+        assert {"approvals", "incoming", "refunds"} <= {finding.subject for _, finding in results}
 
 
 @pytest.mark.parametrize("cause", ["invalid", "another TLS key"])

@@ -63,7 +63,7 @@ class GatewayDriver:
         self.responses = [file.read_text() for file in self.out_folder.glob("*.xml")]
         for file in self.out_folder.glob("*.xml"):
             file.unlink()
-        codes = r"<(?:TxSts|Conf|Rsn><Cd|Rsn><Prtry)>(\w+)<"
+        codes = r"<(?:TxSts|Conf|Rsn><Cd|Rsn><Prtry|RjctgPtyRsn(?=>AM05|>AG03))>(\w+)<"
         return sorted(" ".join(re.findall(codes, response)) for response in self.responses)
 
     async def resolve(self, uetr: str, is_paid: bool) -> list[str]:

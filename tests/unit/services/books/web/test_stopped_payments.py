@@ -5,13 +5,16 @@ from types import SimpleNamespace
 
 import pytest
 
+from tallystick import LocalSigner
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank.signing_setup import update_log
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.services.compliance.restores.reopening import reopen_decisions
-from tallystick.services.compliance.screening.hits import ScreenedParty
+from tallystick.services.compliance.screening.hits import ScreenedParty, clear_hit, confirm_hit
+from tallystick.services.compliance.screening.policy import Settings
 from tallystick.services.compliance.screening.requests import (
     ScreeningRequest,
     add_requests,
@@ -22,10 +25,12 @@ from tallystick.services.fraud.screening.administration import read_bank_status
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.late_screening import screen_ordered_payments
 from tallystick.services.iso.messages.payment_status import Verdict
+from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.screening.screener import MessageScreening
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER, BIRCH
-from tests.books.receiving_bank import open_receiving_bank
+from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
+from tests.unit.services.books.web.held_credits import seize
 
 WAIT_MS = 100_000
 MAY_WAIT = int(InstructionOption.MAY_QUEUE | InstructionOption.MAY_HOLD)
@@ -180,6 +185,40 @@ def test_rejection_waits_for_screening_and_for_a_hit_on_a_payment_that_was_never
     assert [report_rejection(gateway, raw, down) for raw in (listed, clean)] == ["PDNG", "PDNG"]
     gateway.screen()
     assert [report_rejection(gateway, raw) for raw in (listed, clean)] == ["PDNG", "RJCT"]
+
+
+def decide_refund(gateway, id_):
+    """Return the status of a failed payment under `safe_refunds`."""
+    payer, row = gateway.account.account, SimpleNamespace(number=1, key=id_)
+    gate = RefundGate(gateway.screening, gateway.harness.books, gateway.vault, ALDER, payer)
+    gateway.harness.index_new_blocks()
+    return gateway.run(gate.withhold([(row, None)], {1: Verdict("RJCT")}, is_repeat=True))[1].status
+
+
+def test_expired_hold_is_refunded_only_if_it_is_validly_cleared_and_not_seized(tmp_path):
+    with open_receiving_bank(tmp_path) as gateway:
+        name, write = "Halvard Isenkrau", gateway.database.write
+        fund(gateway, 2 * AMOUNT_MINOR)
+        payments = [submit_hit(gateway, name, AMOUNT_MINOR)]
+        payments.append(submit_hit(gateway, "Brisca Nolvaren", AMOUNT_MINOR))
+        hit_ids = [gateway.bank.find_hit(party)[1]["id"] for party in (name, "Brisca Nolvaren")]
+
+        def list_statuses(decision=None):
+            for hit_id in hit_ids if decision else ():
+                gateway.run(write(decision, ALDER, hit_id, gateway.ledger.now_ms))
+            return [decide_refund(gateway, decode_canonical(raw).id) for raw in payments]
+
+        pass_deadline(gateway)
+        gateway.work()
+        assert list_statuses() == ["PDNG", "PDNG"]
+        assert list_statuses(confirm_hit) == ["BLCK", "BLCK"]
+        seize(gateway, gateway.account, payments[0])
+        assert list_statuses(clear_hit) == ["BLCK", "RJCT"]
+        assert decide_refund(gateway, gateway.receive(name).id) == "RJCT"  # another bank's hit
+        list_statuses(confirm_hit)
+        keys = {officer: LocalSigner.generate().key for officer in ("olga", "omar")}
+        gateway.run(write(update_log, gateway.vault, ALDER, Settings(four_eyes=True), keys, ""))
+        assert list_statuses(clear_hit) == ["BLCK", "PDNG"]
 
 
 def test_case_says_that_a_declined_payment_was_blocked_only_in_part(gateway):

@@ -123,6 +123,7 @@ async def test_duplicate_message_gets_same_root_and_modified_message_is_refused(
         assert failure == DeliveryFailure(
             "AM05",
             "a different message was already accepted for this payment; it has not been paid",
+            is_reply=True,
         )
         assert (
             await alder.sender.hand_over(BIRCH, [make_outbound_payment(fake_ledger, payer, payee)])
@@ -175,7 +176,9 @@ async def test_batched_payments_get_individual_results(fake_ledger, tmp_path, mo
         payments[4] = make_outbound_payment(fake_ledger, payer, payee, 5, amount_minor=1250_74)
         roots = await alder.sender.hand_over(BIRCH, payments)
         assert roots[4] == DeliveryFailure(
-            "AM09", "the message is for 1250.75 EUR, but the payment is for 1250.74 EUR"
+            "AM09",
+            "the message is for 1250.75 EUR, but the payment is for 1250.74 EUR",
+            is_reply=True,
         )
         assert len({*roots} - {roots[4]}) == 6
 

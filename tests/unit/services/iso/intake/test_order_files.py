@@ -53,7 +53,9 @@ def remove_index(connection) -> None:
         connection.execute(sql(f"DROP INDEX iso_messages_{index}"))
     for column in ("is_urgent", "unproven_id", "unproven_ms", "is_resolved_as_paid"):
         connection.execute(sql(f"ALTER TABLE iso_messages DROP COLUMN {column}"))
-    connection.execute(sql("DELETE FROM kept_version WHERE version_num = 'message_inquiries'"))
+    for column in ("refused_by", "refusal_code"):
+        connection.execute(sql(f"ALTER TABLE iso_messages DROP COLUMN {column}"))
+    connection.execute(sql("DELETE FROM kept_version WHERE version_num = 'peer_refusals'"))
     connection.execute(sql("INSERT INTO kept_version VALUES ('iso_gateway'), ('passed1')"))
 
 
@@ -206,7 +208,9 @@ async def test_response_type_depends_on_version_and_setting(
     tmp_path, database, name, is_configured, answer, refusal
 ):
     async with running_gateway(tmp_path, database) as gateway:
-        gateway.answers._use_pain_002 = is_configured
+        gateway.answers.documents = replace(
+            gateway.answers.documents, prefers_pain_002=is_configured
+        )
         await gateway.take(sample_document(name))
         await gateway.process_due()
         assert [f"xsd:{answer}" in path.read_text() for path in gateway.out.glob("*.xml")] == [

@@ -1,0 +1,35 @@
+"""Opens the gateway's connection to the ledger, for its process and for its commands."""
+
+from tallystick.common.errors import OperationalError
+from tallystick.network.wire.ids import AccountId
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.iso.config import IsoConfig
+from tallystick.services.iso.identity import open_configured_signer
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
+from tallystick.services.iso.payment.other_accounts import OtherAccounts
+from tallystick.services.iso.token_file import TokenFile
+from tallystick.services.runtime.books_config import BooksConfig
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.errors import WalletError
+from tallystick.wallet.transport.network_file import NetworkFile
+
+
+def open_wallet(config: IsoConfig, books: BooksConfig) -> Wallet:
+    """Return the wallet that signs the gateway's payments, or raise `OperationalError`."""
+    try:
+        network = NetworkFile.load(books.network)
+        signer = open_configured_signer(config.keystore, config.password)
+        return Wallet(network, signer, config.account or None, TokenFile(config.token))
+    except WalletError as error:
+        raise OperationalError(str(error)) from None
+
+
+def build_duplicate_check(
+    config: IsoConfig, wallet: Wallet, books: Books, bank: int
+) -> DuplicateCheck:
+    """Return lookups that cover the listed former accounts, or else all accounts of the bank."""
+    if config.former_accounts is None:
+        return DuplicateCheck(wallet, books, OtherAccounts(wallet, books, bank))
+    check = DuplicateCheck(wallet, books)
+    check.former_accounts = [AccountId(bytes.fromhex(text)) for text in config.former_accounts]
+    return check

@@ -1,0 +1,183 @@
+"""Lets an RJCT reach the hub only if the customer may be refunded, under `safe_refunds`.
+
+It has a failed payment's names screened, and gathers the facts for `status.refunds`.
+"""
+
+import math
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final, TypeAlias
+
+from sqlalchemy import Connection
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.services.compliance.screening.lists import list_versions
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.iso.messages.payment_status import (
+    BLOCKED,
+    Verdict,
+    recorded_rejection_status,
+)
+from tallystick.services.iso.screening import payment_findings
+from tallystick.services.iso.screening.screener import MessageScreening
+from tallystick.services.iso.status.refunds import (
+    Screening,
+    apply_cover_rule,
+    decide_refund,
+    implies_refund,
+)
+from tallystick.services.iso.store import message_store, withheld_rejections
+from tallystick.services.iso.store.message_store import MessageRow
+from tallystick.services.iso.store.withheld_rejections import PeerRefusal
+from tallystick.services.personal_data.vault import Vault
+
+INSTANT_WAIT_S: Final = 0.5
+"""How long a failed instant payment waits for its screening before it gets BLCK."""
+
+StoredPayment: TypeAlias = tuple[MessageRow, Message | None]
+"""The message is None if it is erased or corrupt."""
+
+
+@dataclass(frozen=True, slots=True)
+class RefundGate:
+    """Decides about the failed payments of one gateway. Statuses are by message number."""
+
+    screening: MessageScreening
+    books: Books
+    vault: Vault
+    bank: int
+    payer: bytes
+
+    async def screen_rejected(
+        self, payments: Sequence[tuple[MessageRow, Message]], verdicts: dict[int, Verdict]
+    ) -> dict[int, Verdict]:
+        """Like `withhold`, but also have the refused messages screened, which get no status."""
+        await self.screening.report_attempts(self.payer, payments, verdicts)
+        return await self.withhold(payments, verdicts)
+
+    async def withhold(
+        self,
+        payments: Iterable[StoredPayment],
+        verdicts: dict[int, Verdict],
+        is_repeat: bool = False,
+    ) -> dict[int, Verdict]:
+        """Return the statuses to report in place of these.
+
+        With `is_repeat`, they were reported before, and only a known hit withholds them.
+        """
+        payments = [payment for payment in payments if payment[0].number in verdicts]
+        verdicts = verdicts | {
+            row.number: apply_cover_rule(verdicts[row.number], message)
+            for row, message in payments
+            if message
+        }
+        failed = [payment for payment in payments if implies_refund(verdicts[payment[0].number])]
+        if failed:
+            verdicts |= await self.decide_refunds(failed, verdicts, is_repeat)
+        return verdicts
+
+    async def decide_refunds(
+        self,
+        payments: Sequence[StoredPayment],
+        verdicts: Mapping[int, Verdict],
+        is_repeat: bool = False,
+    ) -> dict[int, Verdict]:
+        """Return RJCT, BLCK or PDNG for each of these failed payments."""
+        rejections = {row.key: verdicts[row.number] for row, _ in payments}
+        unscreened = set() if is_repeat else await self._screen(payments, rejections)
+        # A result is stored with its hits, so they are read after it.
+        findings = await self._read_findings(rejections, unscreened)
+        refusals = await self.books.database.read(withheld_rejections.read_refusals, [*rejections])
+        statuses = {}
+        for row, message in payments:
+            rejection = _name_originator(rejections[row.key], refusals.get(row.key))
+            is_instant = self._is_instant(row, message)
+            statuses[row.number] = decide_refund(rejection, findings[row.key], is_instant)
+            if is_instant and statuses[row.number].status == BLOCKED:
+                self.screening.debtors.may_have_stops = True  # even if `instant` is off by now
+        return statuses
+
+    async def suspend_blocked(self, rows: Sequence[MessageRow], recheck_ms: int) -> None:
+        """Schedule messages that have BLCK for `recheck_ms`, unless only officers can change it."""
+        keys = [row.key for row in rows]
+        findings = await self._read_findings(keys, ())
+
+        def suspend(connection: Connection) -> None:
+            # This locks the rows, so a decision is either visible below or makes them due later.
+            message_store.reschedule(connection, [row.number for row in rows], recheck_ms)
+            hits = payment_findings.read_payment_hits(connection, self.payer, keys)
+            for row in rows:
+                is_uncleared = any(hit.state != "cleared" for hit in hits[row.key])
+                if is_uncleared or findings[row.key].is_seized:
+                    withheld_rejections.suspend_message(connection, row.number)
+
+        await self.books.database.write(suspend)
+
+    async def needs_names(self) -> bool:
+        """Return whether the bank screens, so that no refund is allowed without a message."""
+        return bool(await self.books.database.read(list_versions, self.bank))
+
+    async def _screen(
+        self, payments: Sequence[StoredPayment], rejections: Mapping[bytes, Verdict]
+    ) -> set[bytes]:
+        """Have the payments without a result or a hit screened. Return the ids that lack one."""
+        missing = await self._find_missing_results(rejections)
+        if not (ids := missing.unrequested | missing.pending):
+            return ids
+        findings = await self._read_findings(ids, ids)
+        awaited_ids = {id_ for id_ in ids if not findings[id_].is_stopped}
+        awaited = [
+            (row, message) for row, message in payments if message and row.key in awaited_ids
+        ]
+        if new := [payment for payment in awaited if payment[0].key in missing.unrequested]:
+            await self.books.database.write_durably(
+                self.screening.replace_attempts, self.payer, new
+            )
+        is_urgent = any(self._is_instant(*payment) for payment in payments)
+        timeout_s = INSTANT_WAIT_S if is_urgent else math.inf
+        await self.screening.wait_for_results(self.payer, [row for row, _ in awaited], timeout_s)
+        missing = await self._find_missing_results(rejections)
+        return missing.unrequested | missing.pending
+
+    async def _find_missing_results(
+        self, rejections: Mapping[bytes, Verdict]
+    ) -> payment_findings.MissingResults:
+        return await self.books.database.read(
+            payment_findings.find_missing_results, self.vault, self.bank, self.payer, rejections
+        )
+
+    async def _read_findings(
+        self, ids: Collection[bytes], unscreened: Collection[bytes]
+    ) -> dict[bytes, Screening]:
+        read = self.books.database.read
+        hits = await read(payment_findings.read_payment_hits, self.payer, ids)
+        valid_ids, seized = set[bytes](), set[bytes]()
+        if cleared := [hit for group in hits.values() for hit in group if hit.state == "cleared"]:
+            hit_ids, digests = {hit.id for hit in cleared}, {hit.digest for hit in cleared}
+            valid_ids = await read(
+                payment_findings.find_valid_clearances, self.vault, self.bank, hit_ids
+            )
+            seized = await self.books.run_query(payment_findings.find_seized_digests, digests)
+        return {
+            id_: Screening(
+                is_screened=id_ not in unscreened,
+                has_open_hit=any(
+                    hit.state != "confirmed" and hit.id not in valid_ids for hit in group
+                ),
+                has_confirmed_hit=any(hit.state == "confirmed" for hit in group),
+                is_seized=any(hit.digest in seized for hit in group),
+            )
+            for id_, group in hits.items()
+        }
+
+    def _is_instant(self, row: MessageRow, message: Message | None) -> bool:
+        return message is not None and self.screening.is_instant(row, message)
+
+
+def _name_originator(rejection: Verdict, refusal: PeerRefusal | None) -> Verdict:
+    """Name the payee's bank, unless another rejection, such as a recall, has taken the id first."""
+    if refusal is None or refusal.code != rejection.reason:
+        return rejection
+    if rejection == recorded_rejection_status(refusal.code):
+        rejection = replace(rejection, text="The payee's bank refused the payment.")
+    return replace(rejection, originator=refusal.bank)
