@@ -15,6 +15,7 @@ DIALECT_TESTS = tuple(
         "books/people/test_authorship.py",
         "books/people/test_erasure.py",
         "books/sync/test_fail_over.py",
+        "books/sync/test_range_merger.py::test_merged_ranges",
         "books/web/test_approvals.py",
         "compliance/cases/test_cases.py",
         "compliance/limits/test_incoming_findings.py",

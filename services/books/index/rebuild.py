@@ -33,6 +33,8 @@ PAYMENTS_PER_BATCH: Final = 20_000
 """Approximate number of payments per transaction. Each blocks the follower for about half a
 second.
 """
+BLOCKS_PER_BATCH: Final = 5_000
+"""Approximate number of blocks per transaction, if they are nearly empty. They take about 8 MB."""
 PAUSE_S: Final = 0.1
 """Pause between transactions, which lets the follower write while the next blocks are read."""
 READER_GRACE_S: Final = 10.0
@@ -115,14 +117,14 @@ def _load_next_blocks(
 ) -> Sequence[Block]:
     """Return the next batch of stored blocks to index into the tables that are being rebuilt.
 
-    The batch grows until it contains `payments_min` payments or no stored blocks remain.
+    The batch ends at `payments_min` payments, `BLOCKS_PER_BATCH` blocks or the last stored block.
     """
     height_query = select(GENERATIONS.c.height).where(GENERATIONS.c.number == generation)
     first_height = int(connection.execute(height_query).scalar_one()) + 1
     height = first_height
     blocks: list[Block] = []
     payment_count = 0
-    while payment_count < payments_min:
+    while payment_count < payments_min and len(blocks) < BLOCKS_PER_BATCH:
         next_blocks = load_blocks_from(connection, height)
         if not next_blocks:
             break
@@ -154,6 +156,8 @@ def _switch_generation(connection: Connection, writer: BlockWriter, generation: 
         raise OperationalError("another rebuild of this database ran at the same time")
     if rebuilt_state.height < current_state.height and apply_next_base(connection, rebuilt_state):
         return _switch_generation(connection, writer, generation)
+    if current_state.height - rebuilt_state.height > BLOCKS_PER_BATCH:
+        return False
     if rebuilt_state.height < current_state.height:
         blocks = _load_next_blocks(connection, generation, PAYMENTS_PER_BATCH // 4)
         if blocks[-1].header.height < current_state.height:

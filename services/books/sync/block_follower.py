@@ -53,6 +53,7 @@ from tallystick.services.books.sync.node_selection import (
 )
 from tallystick.services.books.sync.progress import record_progress
 from tallystick.services.books.sync.proof_collector import ProofCollector
+from tallystick.services.books.sync.range_merger import run_range_merger
 from tallystick.services.books.sync.range_source import FullBlockSource, RangeSource
 from tallystick.services.books.sync.reconciliation import BalanceReconciler
 from tallystick.services.database.blocks.block_ranges import (
@@ -156,6 +157,7 @@ async def follow(
         await _run_until_first_finishes(
             BlockFollower(genesis, selector, database, unix_ms, feed, lease, skip_gap).run(),
             gap_filler.run(),
+            run_range_merger(database),
             BalanceReconciler(Books(database, genesis), connections).run(),
             ProofCollector(database, connections).run(),
             *([] if feed else [IncomingCollector(database, connections).run()]),

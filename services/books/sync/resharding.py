@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import replace
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from sqlalchemy import Connection, MetaData, Table, delete, insert, select
 
@@ -35,11 +35,8 @@ from tallystick.services.database.generations.table_generations import (
     read_generation_state,
 )
 from tallystick.services.database.shard import Shard, covers_shard, load_shard
-from tallystick.services.database.tables.permanent import EPOCHS, RECORDS
+from tallystick.services.database.tables.permanent import EPOCHS, MERGE_PROGRESS, RECORDS
 from tallystick.services.sql.connections import Database
-
-BLOCKS_MAX: Final = 5_000
-"""Blocks after which a transaction is committed, if they are nearly empty."""
 
 HistoryFactory = Callable[[], AbstractAsyncContextManager[NodeHistory]]
 
@@ -131,7 +128,9 @@ async def _read_next_batch(
     block_count = 0
     height = 0
     while (
-        height < target and payment_count < rebuild.PAYMENTS_PER_BATCH and block_count < BLOCKS_MAX
+        height < target
+        and payment_count < rebuild.PAYMENTS_PER_BATCH
+        and block_count < rebuild.BLOCKS_PER_BATCH
     ):
         next_range = await anext(source)
         batch.append(next_range)
@@ -179,5 +178,7 @@ def _write_batch(
         insert(RECORDS).from_select(list(staging_table.c.keys()), select(staging_table))
     )
     staging_table.drop(connection)
+    MERGE_PROGRESS.create(connection, checkfirst=True)  # an earlier release's database lacks it
+    connection.execute(delete(MERGE_PROGRESS))  # the copy may predate some merges
     rebuild.activate_generation(connection, current_state.number, generation)
     return None

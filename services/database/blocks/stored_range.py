@@ -54,6 +54,11 @@ class StoredRange(msgspec.Struct, frozen=True):
         """The height of the first block."""
         return self.run.blocks[0].header.height
 
+    @property
+    def last(self) -> int:
+        """The height of the last block."""
+        return self.run.blocks[-1].header.height
+
     def blocks(self) -> tuple[Block, ...]:
         """Return the blocks. Those of a pruned range have `kept_indexes` set."""
         if self.page is not None:

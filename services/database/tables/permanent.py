@@ -21,7 +21,17 @@ RECORDS: Final = Table(
     Column("first", Number, nullable=False),
     Column("data", LargeBinary, nullable=False),
 )
-"""Compressed ranges of certified blocks as received from nodes, keyed by their last height."""
+"""Compressed ranges of certified blocks, keyed by their last height."""
+
+MERGE_PROGRESS: Final = Table(
+    "merge_progress",
+    PERMANENT_METADATA,
+    Column("height", Number, primary_key=True, autoincrement=False),
+    Column("peaks", LargeBinary),
+)
+"""At most one row: the block up to which empty ranges are merged, and the peaks of the history tree
+after that block, if they are known.
+"""
 
 EPOCHS: Final = Table(
     "epochs",

@@ -24,6 +24,7 @@ from tallystick.services.books.index.projection.bank_holdings import add_holding
 from tallystick.services.books.index.projection.calendars import write_calendars
 from tallystick.services.books.index.projection.control_warnings import write_control_warnings
 from tallystick.services.books.index.projection.controls import write_controls
+from tallystick.services.books.index.projection.page_cache import fit_page_cache
 from tallystick.services.books.index.projection.pending import write_pending_rows
 from tallystick.services.books.index.projection.queues import write_queues
 from tallystick.services.books.index.projection.row_batch import RowBatch
@@ -113,6 +114,7 @@ class BlockWriter:
         ):
             cache = WriterCache(define_generation_tables(state.number))
             cache.initialize(connection)
+        fit_page_cache(connection, blocks)
         with _gc_disabled():
             blocks = select_and_write_blocks(connection, cache, blocks)
         head = {"height": last_block.header.height, "link": last_block.link}

@@ -200,3 +200,22 @@ async def test_short_rebuild_reports_final_height(database: Database) -> None:
         database, ledger.genesis, lambda *heights: progress.append(heights), grace_s=0
     )
     assert progress == [(len(ledger.blocks), len(ledger.blocks))]
+
+
+async def test_rebuild_holds_a_bounded_number_of_empty_blocks(
+    database: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ledger, batch_sizes, write = FakeLedger(), [], BlockWriter.write
+    for _ in range(200):
+        ledger.seal()
+    await database.write(initialize_books, ledger.genesis)
+    await database.write(index_ranges, BlockWriter(), verify_ranges(ledger))
+
+    def record_batch(writer, connection, blocks):
+        batch_sizes.append(len(blocks))
+        return write(writer, connection, blocks)
+
+    monkeypatch.setattr(rebuilding, "BLOCKS_PER_BATCH", 64)
+    monkeypatch.setattr(BlockWriter, "write", record_batch)
+    await rebuild_tables(database, ledger.genesis, ignore_progress, grace_s=0)
+    assert batch_sizes == [64, 64, 64, 8]
