@@ -41,14 +41,14 @@ def run_iso(config: Config, as_json: Json = False) -> None:
     responses. Logs are written to standard error as JSON lines.
     """
     BOOKS.require()
-    from tallystick.server.process.sd_notify import notify_service_manager
+    from tallystick.server.process.watchdog import notify_ready
     from tallystick.services.iso.config import load_config
     from tallystick.services.iso.service import run_gateway
 
     def on_ready(address: str) -> None:
         document = {"name": "iso", "folder": str(settings.folder), "address": address}
         http_suffix = f", and at https://{address}/v1/iso20022" if address else ""
-        notify_service_manager("READY=1")
+        notify_ready()
         print_line(
             as_json,
             document,

@@ -45,12 +45,12 @@ def run(
     """Publish events until SIGTERM, resuming from the ledger position that is stored in Kafka. Logs
     are written to standard error as JSON lines.
     """
-    from tallystick.server.process.sd_notify import notify_service_manager
+    from tallystick.server.process.watchdog import notify_ready
     from tallystick.services.relay.service import run_relay
 
     def on_ready(address: str) -> None:
         status_suffix = f"; status at {address}/readyz" if address else ""
-        notify_service_manager("READY=1")
+        notify_ready()
         print_line(
             as_json,
             {"name": "relay", "topic": settings.topic, "address": address},

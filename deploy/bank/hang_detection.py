@@ -1,20 +1,11 @@
 """Distinguishes a hung service from a slow one, for `tallystick bank run`."""
 
 import asyncio
-from contextlib import closing, suppress
-from pathlib import Path
-from typing import Final
+from contextlib import closing
 
 from tallystick.common.address import HostPort, to_local_host
 from tallystick.common.background_tasks import cancel_and_wait
-
-STEP_S: Final = 1.0
-IDLE_STEPS_MAX: Final = 60
-"""How long a silent service may do nothing. Steps are counted instead of time, so that a suspended
-machine does not look like a hang.
-"""
-BUSY_STEPS_MAX: Final = 900
-"""How long a silent service may compute, or wait for a core or the disk."""
+from tallystick.server.process.watchdog import BUSY_STEPS_MAX, IDLE_STEPS_MAX, STEP_S, is_busy
 
 
 async def is_hung(pid: int, address: HostPort) -> bool:
@@ -24,7 +15,7 @@ async def is_hung(pid: int, address: HostPort) -> bool:
     try:
         for _ in range(BUSY_STEPS_MAX):
             await asyncio.wait([reaction], timeout=STEP_S)
-            idle_steps += not _is_busy(pid)
+            idle_steps += not is_busy(pid)
             if reaction.done() or idle_steps >= IDLE_STEPS_MAX:
                 break
         return not reaction.done()
@@ -49,10 +40,3 @@ async def _wait_for_reaction(address: HostPort) -> None:
             await asyncio.sleep(STEP_S)
         except OSError:  # a reset, or a network fault that a restart would not fix
             return
-
-
-def _is_busy(pid: int) -> bool:
-    with suppress(OSError):  # a thread has just ended
-        threads = Path(f"/proc/{pid}/task").glob("*/stat")
-        return any(path.read_bytes().rpartition(b") ")[2][:1] in b"RD" for path in threads)
-    return True

@@ -33,6 +33,7 @@ from tallystick.server.process.huge_pages import request_huge_pages
 from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.sd_notify import notify_service_manager
 from tallystick.server.process.trace_export import export_traces
+from tallystick.server.process.watchdog import notify_ready
 
 EXIT_OK: Final = 0
 EXIT_DIED: Final = 1
@@ -125,7 +126,7 @@ class Supervisor:
                 page_count = await asyncio.to_thread(request_huge_pages)
                 _log.info("large pages", got=page_count)
                 ready()
-                notify_service_manager("READY=1")
+                notify_ready()
                 exit_code = await self._wait_for_exit_code()
                 notify_service_manager("STOPPING=1")
                 if _Process.exit_codes is not None:

@@ -19,7 +19,6 @@ from tallystick.common.errors import OperationalError, require_present
 from tallystick.network.wire.genesis import Genesis, genesis_hash
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.server.process.sd_notify import notify_service_manager
 from tallystick.server.process.supervisor import (
     Component,
     Supervisor,
@@ -27,6 +26,7 @@ from tallystick.server.process.supervisor import (
     run_service,
     tune_garbage_collector,
 )
+from tallystick.server.process.watchdog import notify_ready
 from tallystick.services.compliance.restores.witness import RestoreWitness
 from tallystick.services.database.generations.table_generations import initialize_books
 from tallystick.services.database.migration_runner import check_migration_allowed, migrate
@@ -273,7 +273,7 @@ async def _notify_when_started(stream: ScoringStream) -> None:
     """
     while not stream.progress.has_started:  # noqa: ASYNC110  # the status has no event
         await asyncio.sleep(0.1)
-    notify_service_manager("READY=1")
+    notify_ready()
 
 
 def _initialize_database(connection: Connection, genesis: Genesis) -> None:

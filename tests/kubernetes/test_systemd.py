@@ -136,6 +136,7 @@ def test_installed_banks_pay_and_log_to_the_journal(banks) -> None:
     for unit in UNITS:
         log = banks.wait_for(f"journalctl -o cat _SYSTEMD_UNIT={unit}.service | grep .")
         assert all("event" in json.loads(line) for line in log.splitlines()), log
+        banks.wait_for(f"systemctl show --value -p WatchdogUSec {unit} | grep -x '1min 30s'")
     assert "tallystick_fraud_rule_errors 0.0" in banks.run("curl -s 127.0.0.1:7694/metrics")
     observer = read_property(banks, "tallystick-bank-b-node", "MainPID")
     assert int(banks.run(f"pgrep --count --parent {observer}")) >= 2, "no verifier processes"

@@ -33,6 +33,7 @@ async def test_task_finishes_in_grace_period_despite_second_signal(
 ) -> None:
     events: list[str] = []
     monkeypatch.setattr(supervisor, "notify_service_manager", events.append)
+    monkeypatch.setattr(supervisor, "notify_ready", lambda: events.append("READY=1"))
 
     async def work(stop: asyncio.Event) -> None:
         signal.raise_signal(signal.SIGTERM)
