@@ -12,6 +12,7 @@ from typing import Final
 
 from tallystick.deploy.alerts.alert_rule import MANUAL, AlertRule, Severity
 from tallystick.deploy.alerts.books_alerts import BOOKS_ALARMS
+from tallystick.deploy.alerts.capacity_alerts import CAPACITY_ALERTS
 from tallystick.deploy.alerts.expiry_alerts import EXPIRY_ALERTS
 from tallystick.deploy.alerts.fraud_alerts import FRAUD_ALARMS
 from tallystick.deploy.alerts.gateway_alerts import HUB_ALARMS
@@ -25,6 +26,7 @@ ALERTS: Final = (
     *RELAY_ALARMS,
     *HUB_ALARMS,
     *FRAUD_ALARMS,
+    *CAPACITY_ALERTS,
     *EXPIRY_ALERTS,
 )
 
@@ -65,6 +67,7 @@ INHIBIT_RULES: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     ("CutOff|ClockWrong", "PaymentsDelayed|ValidatorNotVoting", ("network", "node")),
     ("ValidatorNotVoting", "NodeNotReady", ("network", "node")),
     ("DiskInTrouble", "DiskFillsUp|NodeNotReady", ("network", "node")),
+    ("DiskFillsUp", "DiskRunsOut", ("network", "node")),
     ("CutOff|ClockWrong", "MemberUnreachable|NodeNotReady", ("network", "node")),
 )
 """Inhibition rules as (source alerts, suppressed alerts, labels that must be equal)."""

@@ -5,6 +5,7 @@ from pathlib import Path
 
 from tallystick.deploy.doctor.account_seeds import diagnose_seeds
 from tallystick.deploy.doctor.books_shards import diagnose_shards
+from tallystick.deploy.doctor.capacity import diagnose_capacity
 from tallystick.deploy.doctor.clock import diagnose_clock
 from tallystick.deploy.doctor.confidentiality import diagnose_bank_access, diagnose_node_access
 from tallystick.deploy.doctor.disk import diagnose_disk
@@ -46,5 +47,6 @@ def _diagnose_host(settings: NodeConfig | None) -> Iterator[Finding]:
         return
     yield diagnose_clock(precision_ms=read_max_clock_skew_ms(settings))
     yield from diagnose_disk(settings.data.resolve())
+    yield from diagnose_capacity(settings.data)
     yield from diagnose_node(settings)
     yield from diagnose_node_access(settings)

@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from tallystick.common.process_limits import iter_cgroup_folders
 from tallystick.deploy.doctor.findings import (
     Finding,
     error_finding,
@@ -153,20 +154,7 @@ def _read_meminfo(root: Path) -> dict[str, int]:
 
 
 def _read_cgroup_limits(root: Path, name: str) -> Iterator[str]:
-    """Yield the contents of a cgroup file for this process's cgroup and its ancestors (cgroups(7),
-    version 2).
-    """
-    try:
-        groups = (root / "proc/self/cgroup").read_text().splitlines()
-    except OSError:
-        return
-    unified_paths = (line.removeprefix("0::") for line in groups if line.startswith("0::"))
-    cgroup_path = next(unified_paths, None)
-    if cgroup_path is None:
-        return
-    cgroup_root = root / "sys/fs/cgroup"
-    folder = cgroup_root / cgroup_path.strip("/")
-    while folder != cgroup_root and folder.is_relative_to(cgroup_root):
+    """Yield the contents of a file in this process's cgroup and in its ancestors."""
+    for folder in iter_cgroup_folders(root):
         with suppress(OSError):  # the group has no such limit
             yield (folder / name).read_text().strip()
-        folder = folder.parent

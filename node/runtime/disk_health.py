@@ -17,6 +17,8 @@ from typing import Final
 
 import structlog
 
+from tallystick.node.runtime.capacity_log import CapacityLog
+
 SLOW_SECONDS: Final = 1.0
 """Median write latency at which the disk is reported as slow, 100 times that of a healthy disk.
 Each payment waits for several writes.
@@ -82,8 +84,10 @@ class DiskHealth:
         self._stopping.set()
 
     def _monitor(self) -> None:
+        capacity_log = CapacityLog(self._folder, self._steady_s())
         while not self._stopping.is_set():
             self.check()
+            capacity_log.record_if_due(self._steady_s(), self.free_bytes)
             self._stopping.wait(CHECK_INTERVAL_SECONDS)
 
     def check(self) -> None:

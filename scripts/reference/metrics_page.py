@@ -46,7 +46,11 @@ SECTIONS: Final = (
         ("server/ratelimit",),
         "Nodes, the books service and the web3 server export this metric if `limits_store` is set.",
     ),
-    ("Credential expiry", ("server/process",), "Nodes and the books service export this metric."),
+    (
+        "Credential expiry and memory",
+        ("server/process",),
+        "Nodes and the books service export both metrics, and every server its free memory.",
+    ),
 )
 """Each section's title, the folders whose metrics it lists, and its introduction."""
 

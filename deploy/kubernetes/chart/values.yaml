@@ -27,7 +27,7 @@ node:
   replicas: 1  # 0 stops it
   maxUnavailable: 1  # 0 makes a drain wait until you delete the pod
   storage:
-    size: 100Gi
+    size: 100Gi  # about a month at a million payments a day; `helm upgrade` cannot change it
     className: ""
     accessMode: ReadWriteOncePod
   resources:

@@ -173,10 +173,15 @@ TRIGGERS = {
     "Expired": ('tallystick_expires_seconds{kind="token",name="books"}', "100"),
 }
 """Maps each alert to the series values that trigger it."""
+FORECASTS = {
+    "DiskRunsOut": "tallystick_disk_free_bytes",
+    "MemoryRunsOut": "tallystick_memory_free_bytes",
+}
+"""The alerts that need days of samples, and their metrics."""
 
 
 def test_every_alert_has_unique_name_and_trigger() -> None:
-    assert sorted(alert.name for alert in ALERTS) == sorted(TRIGGERS)
+    assert sorted(alert.name for alert in ALERTS) == sorted([*TRIGGERS, *FORECASTS])
 
 
 def test_alerts_and_manual_sections_match() -> None:
@@ -295,6 +300,56 @@ def test_error_burst_right_after_start_fires_alert(tmp_path: Path) -> None:
         ["promtool", "test", "rules", path], capture_output=True, text=True, check=False
     )
     assert completed.returncode == 0, completed.stdout + completed.stderr
+
+
+@NEEDS_PROMTOOL
+def test_forecast_fires_a_month_ahead_and_names_the_days(tmp_path: Path) -> None:
+    alerts = {alert.name: alert for alert in ALERTS if alert.name in FORECASTS}
+    (tmp_path / "rules.yml").write_text(render_rules_file(NETWORK, alerts.values()))
+    days_by_hourly_values = {
+        "768-1x72": 29,
+        "816-1x72": None,  # 31 days
+        "100+0x72": None,
+        "100+1x72": None,
+        "_x60 100-1x12": None,  # too few readings
+    }
+    tests = [
+        _build_forecast_case(alert, values, days)
+        for alert in alerts.values()
+        for values, days in days_by_hourly_values.items()
+    ]
+    warm_up = "1000-30x24 280+0x47"
+    tests.append(_build_forecast_case(alerts["MemoryRunsOut"], warm_up, None))
+    path = tmp_path / "test.yml"
+    suite = {"rule_files": ["rules.yml"], "evaluation_interval": "1h", "tests": tests}
+    path.write_text(to_yaml(suite))
+    completed = subprocess.run(
+        ["promtool", "test", "rules", path], capture_output=True, text=True, check=False
+    )
+    assert completed.returncode == 0, completed.stdout + completed.stderr
+
+
+def _build_forecast_case(alert: AlertRule, values: str, days: int | None) -> dict[str, object]:
+    labels = '{network="n",node="bank-a"}'
+    firing = {
+        "exp_labels": {"network": "n", "node": "bank-a", "severity": "ticket"},
+        "exp_annotations": {
+            "summary": re.sub("{{.*}}", "bank-a", alert.summary),
+            "description": re.sub("{{.*}}", str(days), alert.description),
+            "runbook": f"{MANUAL}#{alert.anchor}",
+        },
+    }
+    return {
+        "name": f"{alert.name} {values}",
+        "interval": "1h",
+        "input_series": [
+            {"series": FORECASTS[alert.name] + labels, "values": values},
+            {"series": f"process_start_time_seconds{labels}", "values": "0+0x72"},
+        ],
+        "alert_rule_test": [
+            {"alertname": alert.name, "eval_time": "72h", "exp_alerts": [firing] if days else []}
+        ],
+    }
 
 
 def _build_promtool_case(alert_name: str, overrides: dict[str, str]) -> dict[str, object]:
