@@ -176,14 +176,15 @@ class Validators:
             for id_, keys in self._keys.items()
         }
 
-    def certify(self, header: Header, link: Link) -> Certificate:
-        """Return the quorum certificate that makes a block final."""
+    def certify(self, header: Header, link: Link, vote_count: int | None = None) -> Certificate:
+        """Return the quorum certificate that makes a block final, by default with all votes."""
         position, parent = (
             (Epoch(header.epoch), View(0), Height(header.height)),
             Link(header.parent_link),
         )
         message = vote_message(header.chain, header.lane, *position, Phase.COMMIT, link, parent)
-        votes = tuple(CertVote(id_, signer.sign(message)) for id_, signer in self.signers.items())
+        signers = list(self.signers.items())[:vote_count]
+        votes = tuple(CertVote(id_, signer.sign(message)) for id_, signer in signers)
         return Certificate(Phase.COMMIT, *position, link, parent, votes)
 
     def record_last_vote(self, certificate: Certificate) -> Pairs:
@@ -217,7 +218,7 @@ class BlockWriter:
         self._validators = Validators(network, genesis)
         self._last_certificate: Certificate | None = None
 
-    def seal(self, raw_bodies: Sequence[bytes]) -> list[Outcome]:
+    def seal(self, raw_bodies: Sequence[bytes], vote_count: int | None = None) -> list[Outcome]:
         """Execute transactions in one block dated `factory.now_ms`, and return their outcomes."""
         ledger = self.ledger
         bodies = [
@@ -230,12 +231,18 @@ class BlockWriter:
         layer = ledger.execute(parent, time_ms, ledger.members.ids[0], bodies)
         if len(layer.bodies) < len(bodies):
             raise ScriptError(f"backdated block {ledger.height + 1} exceeds its budget")
-        self._last_certificate = self._validators.certify(layer.header, layer.link)
+        self._last_certificate = self._validators.certify(layer.header, layer.link, vote_count)
         ledger.apply(layer.link, self._last_certificate)
         if ledger.height % _BATCH_SIZE == 0:
             self.store.write([ledger.rows.drain()])
         record = require_present(layer.record, "the executed block has no record")
         return list(map(OUTCOME.decode, record.outcomes))
+
+    def add_empty_blocks(self, count: int, step_ms: int = 1_000) -> None:
+        """Add blocks as an idle network does, each with the votes of a bare quorum."""
+        for _ in range(count):
+            self.factory.now_ms = self.ledger.time_ms + step_ms
+            self.seal([], self.ledger.members.quorum)
 
     def upgrade_protocol(self, level: int) -> None:
         """Add a block that upgrades the network to the next protocol level, `level`."""

@@ -1,0 +1,1 @@
+"""Builds old ledgers, and measures what their age costs."""
