@@ -120,6 +120,7 @@ def _build_gateway_settings(
         "group_entries_until": settings.group_entries_until and str(settings.group_entries_until),
         "payment_id": settings.payment_id or None,
         "instant": settings.instant or None,
+        "fund_customer_returns": settings.fund_customer_returns or None,
         "safe_refunds": settings.safe_refunds or None,
         "structured_addresses": settings.structured_addresses or None,
         "schedule_orders": settings.schedule_orders or None,

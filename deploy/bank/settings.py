@@ -196,6 +196,10 @@ class BankSettings:
     """Whether every `RJCT` allows a refund. Your hub must handle `BLCK`, an admi.002 for a payment
     and the outbox kind `credited`. New files set it.
     """
+    fund_customer_returns: bool = False
+    """Whether the bank pays its hub's return of a payment to a customer's ledger account, although
+    the customer keeps that money. Without `safe_refunds`, it always does.
+    """
 
     @property
     def account_signers(self) -> dict[str, str]:

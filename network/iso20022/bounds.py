@@ -14,6 +14,9 @@ DEPTH_MAX: Final = 48
 FAULTS_MAX: Final = 20
 """Validation errors listed per message. Further errors are only counted."""
 
+INVALID_TEXT_LENGTH_MAX: Final = 4_096
+"""Characters that a rejected payment keeps of an invalid text: twice the longest valid one."""
+
 MESSAGES_MAX: Final = 10_000
 """Messages per file."""
 

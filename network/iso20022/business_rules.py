@@ -9,7 +9,11 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from tallystick.network.iso20022 import amounts
-from tallystick.network.iso20022.component_builder import ORIGINAL_AGENT_PATHS, find_original_group
+from tallystick.network.iso20022.component_builder import (
+    ORIGINAL_AGENT_PATHS,
+    find_original_group,
+    find_settlement_element,
+)
 from tallystick.network.iso20022.values import (
     BankTransfer,
     Content,
@@ -43,7 +47,7 @@ def _check_required_elements(
 ) -> Iterator[RuleViolation]:
     """Yield an error for each required element that both the payment and the group header lack."""
     for tag in tags:
-        if element.find(tag) is None and message.find_in_group_header(tag) is None:
+        if find_settlement_element(element, message, tag) is None:
             yield tag, None, "is missing: it is required for settlement"
 
 

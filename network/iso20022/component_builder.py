@@ -15,6 +15,13 @@ _T = TypeVar("_T")
 ORIGINAL_AGENT_PATHS: Final = ("OrgnlTxRef/DbtrAgt", "OrgnlTxRef/Dbtr/Agt")
 """Where a reference to a payment names its debtor agent. A pacs.009 may have only a debtor."""
 
+_DEFAULT_AGENT_PATHS: Final = {
+    ("FIToFICstmrCdtTrf", "InstgAgt"): ("DbtrAgt",),
+    ("PmtRtr", "InstgAgt"): ("RtrChain/DbtrAgt", "OrgnlTxRef/CdtrAgt"),
+    ("PmtRtr", "InstdAgt"): ("RtrChain/CdtrAgt", "OrgnlTxRef/DbtrAgt"),
+}
+"""The banks that replace an agent which SEPA leaves to the clearing system, by message and tag."""
+
 
 def require(value: _T | None) -> _T:
     """Return a value whose presence validation has already guaranteed."""
@@ -55,7 +62,17 @@ def build_agent(element: Element | None) -> values.Agent | None:
 
 
 def find_payment_agent(payment: Element, message: Element, tag: str) -> values.Agent | None:
-    return build_agent(payment.find(tag) or message.find_in_group_header(tag))
+    return build_agent(find_settlement_element(payment, message, tag))
+
+
+def find_settlement_element(payment: Element, message: Element, tag: str) -> Element | None:
+    """Return a payment's element, that of its group header, or an agent's identifiable default."""
+    if element := payment.find(tag) or message.find_in_group_header(tag):
+        return element
+    for agent in map(payment.find, _DEFAULT_AGENT_PATHS.get((message.tag, tag), ())):
+        if agent and agent.find_text("FinInstnId/BICFI", "FinInstnId/ClrSysMmbId/MmbId"):
+            return agent
+    return None
 
 
 def build_party(element: Element | None) -> values.Party | None:

@@ -4,6 +4,7 @@ Only the path from the root to the current element, and the current payment's su
 memory.
 """
 
+import re
 from typing import Final
 
 from tallystick.network.card_numbers import holds_card_number, mask_card_numbers
@@ -19,7 +20,7 @@ from tallystick.network.iso20022.errors import Fault, truncate_value
 from tallystick.network.iso20022.field_formats import CARD_RULE, FieldFormat
 from tallystick.network.iso20022.pain001_splitter import SPLIT_GROUPS, OrderSplitter
 from tallystick.network.iso20022.structure_notation import FREE, Group, Part
-from tallystick.network.iso20022.xml_element import Element
+from tallystick.network.iso20022.xml_element import Amount, Element
 
 _XSI_PREFIX: Final = "http://www.w3.org/2001/XMLSchema-instance "
 _SCHEMA_HINTS: Final = {f"{_XSI_PREFIX}schemaLocation", f"{_XSI_PREFIX}noNamespaceSchemaLocation"}
@@ -30,21 +31,37 @@ FINISHED_GROUPS: Final = frozenset(
 )
 """The groups that have totals, business rules or a value."""
 
+_TRANSFER_TAG: Final = "CdtTrfTxInf"
+_BATCH_TAGS: Final = {"pacs.008": _TRANSFER_TAG, "pacs.004": "TxInf"}
+"""The tag of the payments, by the interbank messages that may have several."""
+_IDENTIFYING_PATH: Final = re.compile(r"/(?:UETR|TxId|DbtrAgt|Dbtr/FinInstnId)\b")
+"""The elements from which a payment's ledger id can be derived."""
+
 
 class DocumentReader:
     """The streaming validator for one AppHdr or Document, with the errors found so far."""
 
     def __init__(
-        self, root: str, namespace: str, content: Group, line: int, split_orders: bool = False
+        self,
+        root: str,
+        namespace: str,
+        content: Group,
+        line: int,
+        split_orders: bool = False,
+        isolate_errors: bool = False,
     ) -> None:
         """Start validating an AppHdr or Document element.
 
-        With `split_orders`, each credit transfer of a pain.001 or a batched pacs.008 is passed on
-        as soon as it has been read, and is not kept in memory.
+        Each payment of a batched pacs.008 or pacs.004 is passed on as soon as it has been read, and
+        is not kept in memory. With `split_orders`, so is each order of a pain.001. For
+        `isolate_errors`, see `messages.iter_messages`.
         """
         self.line = line
         self.errors: list[Fault] = []
         self.omitted_errors = 0
+        self.payment_errors: list[Fault] = []
+        """The isolated errors of the current credit transfer, which are not in `errors`."""
+        self._isolates_errors = isolate_errors
         self.root = Element(root, content, line, namespace=namespace)
         """Its `value` is the header or the content, if it has ended without errors."""
         self.reference: str | None = None
@@ -53,9 +70,9 @@ class DocumentReader:
         self.writer.start(root, namespace)
         is_split = split_orders and ":pain.001." in namespace
         self.orders = OrderSplitter(self.writer) if is_split else None
-        self._may_split = split_orders and ":pacs.008." in namespace
+        self._batch_tag = _BATCH_TAGS.get(namespace.rpartition(":")[2][:8])
         self.is_batch = False
-        """Whether this is a pacs.008 that is being split."""
+        """Whether this is an interbank message that is being split."""
         self._open_errors = self._head_errors = 0
         """The number of errors outside completed transfers: now, and when the last one began."""
         self._namespace = namespace
@@ -84,8 +101,8 @@ class DocumentReader:
                 element.number = parent.times
         elif not parent.content.free:
             self._record_schema_error(f"is not allowed here: {_describe_allowed_children(parent)}")
-        if self._may_split and tag == "CdtTrfTxInf":
-            self._may_split, self.is_batch = False, parent.find_text("GrpHdr/NbOfTxs") != "1"
+        if tag == self._batch_tag and _get_split_group(element):
+            self._batch_tag, self.is_batch = None, parent.find_text("GrpHdr/NbOfTxs") != "1"
             self.orders = OrderSplitter(self.writer) if self.is_batch else None
         if self.orders is not None and (group := _get_split_group(element)):
             self.orders.start_group(group)
@@ -117,7 +134,8 @@ class DocumentReader:
                 text = "".join(self._texts)
                 self._texts.clear()
                 if self.root.tag == "Document" and holds_card_number(text):
-                    self.record_error(self._current_path(), text, CARD_RULE, element.line)
+                    self._record_value_error(self._current_path(), text, CARD_RULE, element.line)
+                    text = mask_card_numbers(text)
                 self.writer.text(text)
             self._check_no_text(element)
         else:
@@ -145,7 +163,8 @@ class DocumentReader:
         parent = self._stack[-1]
         if self.orders is not None and (group := _get_split_group(element)):
             if group != "Batch":
-                self.orders.finish_order(element, parent, self._stack[1])
+                self.orders.finish_order(element, parent, self._stack[1], self.payment_errors)
+                self.payment_errors = []
                 self._open_errors = self._head_errors  # later transfers must still be screened
             parent.add_child_totals([element])
         elif isinstance(parent.content, Group) and parent.content.free:
@@ -166,6 +185,21 @@ class DocumentReader:
             return
         display_value = None if value is None else truncate_value(mask_card_numbers(value))
         self.errors.append(Fault(element, display_value, rule, line, structural))
+
+    def _can_isolate(self, path: str) -> bool:
+        """Return whether a wrong value at this path leaves a credit transfer that has an id."""
+        return (
+            self._isolates_errors
+            and any(item.tag == _TRANSFER_TAG and item.content is not FREE for item in self._stack)
+            and not _IDENTIFYING_PATH.search(path)
+        )
+
+    def _record_value_error(self, path: str, value: str | None, rule: str, line: int) -> None:
+        """Record an error against the current payment if possible, and otherwise the message."""
+        if not self._can_isolate(path):
+            self.record_error(path, value, rule, line)
+        elif len(self.payment_errors) < bounds.FAULTS_MAX:
+            self.payment_errors.append(Fault(path, None, rule, line))
 
     def _current_path(self) -> str:
         elements = (
@@ -273,10 +307,16 @@ class DocumentReader:
         """Validate an element's text and convert it to its canonical form."""
         text = element.text
         schema_error = field_format.find_schema_error(text)
-        if schema_error is not None:
-            self._record_schema_error(schema_error, text)
-        elif (error := convert_text(element, field_format)) is not None:
-            self.record_error(self._current_path(), text, error, element.line)
+        if (error := schema_error or convert_text(element, field_format)) is None:
+            return
+        path = self._current_path()
+        is_parsed = field_format.normalize is not None  # no value can hold a malformed date
+        if schema_error and (is_parsed or not self._can_isolate(path)):
+            self._record_schema_error(error, text)
+        else:
+            self._record_value_error(path, text, error, element.line)
+        if self.payment_errors:  # the payment will be stored
+            element.text = mask_card_numbers(text[: bounds.INVALID_TEXT_LENGTH_MAX])
 
     def _finish_group(self, element: Element, group: Group) -> None:
         """Finish an element that has children: total its payments, apply business rules and parse
@@ -287,19 +327,19 @@ class DocumentReader:
         message = self._stack[1] if len(self._stack) > 1 else element
         if self._schema_errors == element.errors_before and name in RULES:
             for path, value, rule in RULES[name](element, message):
-                child = element.find(path)
-                self.record_error(
-                    f"{self._current_path()}/{path}",
-                    value,
-                    rule,
-                    child.line if child else element.line,
-                )
+                full_path = f"{self._current_path()}/{path}"
+                if child := element.find(path):
+                    self._record_value_error(full_path, value, rule, child.line)
+                else:
+                    self.record_error(full_path, value, rule, element.line)
+        if self.payment_errors:
+            _replace_invalid_amount(element, name)
         if name in value_builder.PART_BUILDERS:
             if not self._open_errors:
                 element.value = value_builder.PART_BUILDERS[name](element, message)
             if self.is_batch and is_instant_payment(element, message):
                 rule = "is an instant payment, which must be sent in its own message"
-                self.record_error(self._current_path(), None, rule, element.line)
+                self._record_value_error(self._current_path(), None, rule, element.line)
             element.children = []
             self.writer.compact()
 
@@ -328,6 +368,12 @@ def add_totals(element: Element, group_name: str) -> None:
         element.total = None if amount is None else amounts.to_control_sum_units(amount)
     elif group_name in SUMMED_GROUPS:
         element.add_child_totals(element.find_all(SUMMED_GROUPS[group_name]))
+
+
+def _replace_invalid_amount(payment: Element, group_name: str) -> None:
+    """Give a payment whose amount cannot be read the amount zero, which equals no valid one."""
+    for child in filter(None, map(payment.find, PAYMENT_AMOUNT_PATHS.get(group_name, ()))):
+        child.amount = child.amount or Amount(child.currency, 0)
 
 
 def _get_split_group(element: Element) -> str:

@@ -182,8 +182,9 @@ class ShapeReader(DocumentReader):
             return super().end()
         element, shapes, key, result = self._offered
         if result is None or element.children:
+            has_payment_errors = bool(self.payment_errors)
             is_root = super().end()
-            if not (self.errors or self.is_batch):
+            if not (self.errors or self.is_batch or has_payment_errors):
                 shapes.learn(key, element)
             return is_root
         element.value, element.payments, element.total = result.value, 1, result.total

@@ -48,7 +48,9 @@ class Message:
     hash_of_parts: bytes = b""
     """The content hash of a message that was split. Set only by `iter_messages`."""
     is_batched: bool = False
-    """Whether `iter_messages` has split this payment from a pacs.008 with several."""
+    """Whether this payment was split from a pacs.008 or pacs.004 with several."""
+    payment_faults: tuple[Fault, ...] = ()
+    """Why a payment that has its content must be rejected. Set only with `isolate_errors`."""
 
     @property
     def content_hash(self) -> bytes:
@@ -75,27 +77,45 @@ def read(
         shapes: The shapes of the sender's earlier messages. They change only the speed.
 
     Returns:
-        The messages in file order. An invalid message has its errors in `faults`.
+        The messages in file order. An invalid message has its errors in `faults`. A valid pacs.008
+        or pacs.004 gives one message for each of its payments.
 
     Raises:
         Unreadable: The file is malformed, unsafe or truncated XML, or contains no message.
     """
-    return tuple(_MessageFinder(schemas, shapes).find_messages(pieces))
+    messages: list[Message] = []
+    batch: list[Message] = []
+    for message in _MessageFinder(schemas, shapes).find_messages(pieces):
+        if message.is_batched:
+            batch.append(message)
+        else:
+            messages += batch if message.hash_of_parts else [message]
+            batch = []
+    return tuple(messages)
 
 
 def iter_messages(
-    chunks: Iterable[bytes], schemas: "Schemas | None" = None, shapes: ShapeCache | None = None
+    chunks: Iterable[bytes],
+    schemas: "Schemas | None" = None,
+    shapes: ShapeCache | None = None,
+    *,
+    isolate_errors: bool = False,
 ) -> Iterator[Message]:
     """Yield a file's messages as they are parsed, using memory that does not grow with their
     number.
 
     A pain.001 is split: each order is yielded as a separate pain.001, numbered by `order`, followed
-    by the whole message with its validation result and no orders. A pacs.008 with several payments
+    by the whole message with its validation result and no orders. A batched pacs.008 or pacs.004
     is split likewise, and its whole message has no content. Do not act on anything until the
     iterator is exhausted, because any message may be invalid and `Unreadable` may be raised at the
     last byte.
+
+    With `isolate_errors`, a wrong value in a credit transfer leaves its message valid, and is in
+    that payment's `payment_faults`. Its card numbers are masked, and an invalid amount is zero.
+    Errors in the structure, in a date's format or in a payment's id are never isolated.
     """
-    return _MessageFinder(schemas, shapes, split_orders=True).find_messages(chunks)
+    finder = _MessageFinder(schemas, shapes, split_orders=True, isolate_errors=isolate_errors)
+    return finder.find_messages(chunks)
 
 
 def salvage_messages(chunks: Iterable[bytes]) -> Iterator[Message]:
@@ -113,11 +133,16 @@ class _MessageFinder:
     """
 
     def __init__(
-        self, schemas: "Schemas | None", shapes: ShapeCache | None, split_orders: bool = False
+        self,
+        schemas: "Schemas | None",
+        shapes: ShapeCache | None,
+        split_orders: bool = False,
+        isolate_errors: bool = False,
     ) -> None:
         self._schemas = schemas
         self._shapes = shapes
         self._split_orders = split_orders
+        self._isolate_errors = isolate_errors
         self._message_count = 0
         self._validator: SchemaValidator | None = None
         self._messages: list[Message] = []
@@ -156,7 +181,9 @@ class _MessageFinder:
             self._report_orphan_header()
         definition = definitions.get(BASE_VERSIONS.get(self._message_name, self._message_name))
         reader_type = DocumentReader if self._shapes is None else ShapeReader
-        self._reader = reader_type(tag, namespace, definition or FREE, line, self._split_orders)
+        self._reader = reader_type(
+            tag, namespace, definition or FREE, line, self._split_orders, self._isolate_errors
+        )
         if definition is None:
             self._reader.record_error(
                 tag,
@@ -245,6 +272,7 @@ class _MessageFinder:
                 reference=order.content.message_id if reader.is_batch else None,
                 order=order.number,
                 is_batched=reader.is_batch,
+                payment_faults=order.faults,
             )
             for order in orders
         ]
@@ -314,7 +342,15 @@ def _build_message(
         )
     if reader.orders is None:
         document = reader.writer.to_bytes()
-        return Message(name, reader.line, header, content, document, reference=reference)
+        return Message(
+            name,
+            reader.line,
+            header,
+            content,
+            document,
+            reference=reference,
+            payment_faults=tuple(reader.payment_errors),
+        )
     reader.writer.drain()
     digest = reader.writer.drained_hash()
     return Message(
@@ -328,7 +364,8 @@ def _get_header(reader: DocumentReader | None) -> Header | None:
 
 def _build_invalid_message(name: str, line: int, *readers: DocumentReader) -> Message:
     errors = sorted(
-        (fault for reader in readers for fault in reader.errors), key=lambda fault: fault.line
+        (fault for reader in readers for fault in reader.errors + reader.payment_errors),
+        key=lambda fault: fault.line,
     )
     omitted_count = sum(reader.omitted_errors for reader in readers) + max(
         0, len(errors) - bounds.FAULTS_MAX

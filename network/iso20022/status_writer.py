@@ -21,6 +21,7 @@ from tallystick.network.iso20022.header_writer import (
     build_id_element,
     build_response_file,
 )
+from tallystick.network.iso20022.instant_fields import QuotedFields, quote_instant_payment
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Agent, Header, PaymentIds
 from tallystick.network.iso20022.versions import PAIN_001_2009
@@ -104,20 +105,19 @@ def build_payment_status_report(
     """
     payment = _extract_original_payment(responder, message, order_number)
     ids = payment.ids
-    original_group = parent_element(
-        "OrgnlGrpInf",
-        text_element("OrgnlMsgId", payment.message_id),
-        text_element("OrgnlMsgNmId", payment.message_name),
-        text_element("OrgnlCreDtTm", payment.created),
-    )
+    group, quoted = _identify_original_message(payment), QuotedFields()
+    if responder.quotes_instant_payments:
+        quoted = quote_instant_payment(message, order_number or 1, group, response_id)
     content = parent_element(
         "FIToFIPmtStsRpt",
         parent_element(
             "GrpHdr", build_id_element("MsgId", response_id), datetime_element("CreDtTm", now)
         ),
+        quoted.group,
         parent_element(
             "TxInfAndSts",
-            original_group if payment.message_id and payment.message_name else "",
+            quoted.status_id,
+            parent_element("OrgnlGrpInf", group),
             text_element("OrgnlInstrId", ids.instruction),
             text_element("OrgnlEndToEndId", ids.end_to_end),
             text_element("OrgnlTxId", ids.transaction),
@@ -129,10 +129,12 @@ def build_payment_status_report(
                 reason,
                 ": ".join(filter(None, (payment.place, text))),
             ),
+            quoted.acceptance_time,
             parent_element("FctvIntrBkSttlmDt", datetime_element("DtTm", settled)),
             text_element("ClrSysRef", entry),
             agent_element("InstgAgt", payment.instructed or responder.agent),
             agent_element("InstdAgt", payment.instructing),
+            quoted.original,
         ),
     )
     name = "pacs.002.001.10"
@@ -448,6 +450,16 @@ def _extract_original_payment(
         ids,
         content.instructing,
         content.instructed,
+    )
+
+
+def _identify_original_message(payment: _OriginalPayment) -> str:
+    if not (payment.message_id and payment.message_name):
+        return ""
+    return (
+        text_element("OrgnlMsgId", payment.message_id)
+        + text_element("OrgnlMsgNmId", payment.message_name)
+        + text_element("OrgnlCreDtTm", payment.created)
     )
 
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from tallystick.common.errors import invariant
 from tallystick.network.iso20022.canonical_form import escape_text
+from tallystick.network.iso20022.field_formats import FORMATS
 from tallystick.network.iso20022.messages import NAMESPACE
 from tallystick.network.iso20022.values import Account, Agent, Party
 
@@ -83,12 +84,18 @@ def agent_element(tag: str, bank: Agent | None) -> str:
         membership = parent_element("ClrSysMmbId", system_id, member_id)
     institution = parent_element(
         "FinInstnId",
-        text_element("BICFI", bank.bic),
+        _identifier_element("BICFI", bank.bic, "bic"),
         membership,
-        text_element("LEI", bank.lei),
+        _identifier_element("LEI", bank.lei, "lei"),
         text_element("Nm", bank.name, 140),
     )
     return parent_element(tag, institution)
+
+
+def _identifier_element(tag: str, code: str | None, format_name: str) -> str:
+    """Return a code's element, or "" if it is malformed, as it can be in a rejected payment."""
+    is_valid = code and FORMATS[format_name].find_schema_error(code) is None
+    return text_element(tag, code) if is_valid else ""
 
 
 def party_element(tag: str, customer: Party | None) -> str:

@@ -85,7 +85,7 @@ def onboard_customer(demo: ProductionDay) -> None:
     payer.run("payees", "add", shop.name, account, "--iban", shop.iban, "--as", "payees")
     order, _ = payer.hub.pay(payer.hub.new_customer(), shop, "12.50")
     demo.direct_uetrs |= {order.uetr}
-    payee.hub.wait_for_incoming(order)
+    payee.hub.wait_for_message("credited", order.uetr, "pacs.008")
     balance = f"{format_money(payee.fetch_balance_minor(account=account))} EUR"
     demo.expect(balance, "12.50 EUR", "a pacs.008 pays the new account directly", "customer")
 

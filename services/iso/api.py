@@ -208,11 +208,11 @@ async def _submit_messages(request: web.Request) -> web.Response:
             return _build_response(request, [])
         parts.worker.accept(result, is_request=True)
         deadline_s = time.monotonic() + answer_s
-        if not result.repeated:  # the worker passes the responses on, which saves a read
+        if not (result.repeated or result.copies):  # the worker's responses save a read
             timeout_s = min(FIRST_POLL_S, answer_s)
             if responses := await parts.answers.wait_for_final_responses(result.numbers, timeout_s):
                 return _build_response(request, responses)
-        numbers = [*result.repeated, *result.numbers]
+        numbers = [*result.repeated, *result.numbers, *result.copies]
         return _build_response(
             request, await _await_responses(parts, numbers, deadline_s - time.monotonic())
         )

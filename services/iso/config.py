@@ -165,6 +165,10 @@ class IsoConfig:
     """Whether every `RJCT` allows a refund. Blocked funds then get `BLCK`, a conflicting duplicate
     gets an admi.002, and credits to customers' ledger accounts are delivered as `credited`.
     """
+    fund_customer_returns: bool = False
+    """Whether the bank pays its hub's return of a payment to a customer's ledger account, although
+    the customer keeps that money. Without `safe_refunds`, it always does.
+    """
 
     @property
     def limits(self) -> LimitTable:

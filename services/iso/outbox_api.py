@@ -21,7 +21,7 @@ RESPONSE_BYTES_MAX: Final = 8_000_000
 QUERY_PATTERNS: Final = {
     "wait": r"^[0-9]+(\.[0-9]+)?$",
     "limit": "^[0-9]+$",
-    "kind": "^(out|received|booked|offers)$",
+    "kind": "^(out|received|booked|offers|credited)$",
     "claim": "^[0-9]+$",
 }
 OUTBOX: Final = web.AppKey("outbox", Outbox)
@@ -46,7 +46,8 @@ class OutboxMessage(BaseModel):
         description="The message id, which stays the same on redelivery. Use it to detect duplicates."
     )
     kind: Kind = Field(
-        description="A response, another bank's message, a notification, or an offer or its status."
+        description="A response, another bank's message, a notification, an offer or its status, "
+        "or a payment that a customer's ledger account has received."
     )
     document: str = Field(description="The ISO 20022 message, as XML.")
     traceparent: str | None = Field(
@@ -79,7 +80,7 @@ class AcknowledgedCount(BaseModel):
     query={
         "wait": "Seconds to wait for a message, up to 30. The default is 0.",
         "limit": "The maximum number of messages, up to 500. The default is 100.",
-        "kind": "Only messages of this kind: `out`, `received`, `booked` or `offers`.",
+        "kind": "Only messages of this kind: `out`, `received`, `credited`, `booked` or `offers`.",
         "claim": "Seconds to hide the messages from other requests, up to 300. The default is 0.",
     },
 )

@@ -53,8 +53,9 @@ from tallystick.services.iso.inquiries.responder import InquiryHandler
 from tallystick.services.iso.instance import RunningGateway, bind_store, open_store
 from tallystick.services.iso.intake.file_intake import Intake
 from tallystick.services.iso.intake.inbox import Inbox
-from tallystick.services.iso.intake.instant_intake import InstantIntake
+from tallystick.services.iso.intake.instant_intake import InstantIntake, check_answers
 from tallystick.services.iso.intake.ordered_returns import OrderedReturns
+from tallystick.services.iso.intake.validation import FileValidator
 from tallystick.services.iso.ledger_access import build_duplicate_check, open_wallet
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.monitor import Monitor
@@ -63,7 +64,7 @@ from tallystick.services.iso.payment.books_progress import wait_for_ledger_heigh
 from tallystick.services.iso.payment.customer_check import CustomerCheck
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.payment.declared_forms import DeclaredForms
-from tallystick.services.iso.payment.early_payments import check_addresses
+from tallystick.services.iso.payment.early_payments import find_address_error
 from tallystick.services.iso.payment.file_claims import FileClaims
 from tallystick.services.iso.payment.former_accounts import FormerAccounts
 from tallystick.services.iso.payment.freeze_watch import FreezeWatch
@@ -88,6 +89,7 @@ from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.screening.screener import MessageScreening, start_screening
 from tallystick.services.iso.store.limit_usage import store_limits
 from tallystick.services.iso.store.message_index import MessageIndexer
+from tallystick.services.iso.store.own_accounts import OwnAccounts
 from tallystick.services.iso.store.store_setup import prepare_store
 from tallystick.services.iso.worker import CLAIM_MS, GatewayWorker, WorkerDependencies
 from tallystick.services.personal_data.payee_directory import find_accounts
@@ -190,8 +192,6 @@ async def _assemble_gateway(
     metrics, gate = GatewayMetrics(registry, database, unix_ms), screening.gate
     offers = ReceivedOffers(database, vault, bank, outbox, gate, metrics, unix_ms, config.instant)
     interbank = await _connect_to_peers(stack, config, settings, reporter, offers)
-    if interbank is not None:
-        interbank.receiver.requires_structured_addresses = config.structured_addresses
     pain_002 = config.order_status == "pain.002"
     responses = GatewayResponses(
         database, vault, writer, outbox, metrics, unix_ms, pain_002, config.safe_refunds
@@ -201,6 +201,7 @@ async def _assemble_gateway(
     routing = DirectoryRouter(
         books, vault, bank, unix_ms, writer.agent, config.bank_codes, catch_up
     )
+    _apply_incoming_settings(config, bank, wallet.account, interbank, routing)
     statuses = OfferStatuses(books, offers, writer)
     inquiries, processor = _build_message_handlers(
         config, wallet, vault, reporter, responses, interbank, screening, routing, statuses
@@ -249,6 +250,22 @@ async def _connect_to_peers(
     return await stack.enter_async_context(
         open_interbank(files, settings, reporter.books, vault, reporter.by, directory, offers)
     )
+
+
+def _apply_incoming_settings(
+    config: IsoConfig,
+    bank: int,
+    account: bytes,
+    interbank: InterbankComponents | None,
+    routing: DirectoryRouter,
+) -> None:
+    """Configure how other banks' payments are checked, delivered and returned."""
+    configured = frozenset({account, *map(bytes.fromhex, config.former_accounts or ())})
+    own_accounts = OwnAccounts(bank, configured) if config.safe_refunds else None
+    routing.own_accounts = None if config.fund_customer_returns else own_accounts
+    if interbank is not None:
+        interbank.delivery.own_accounts = own_accounts
+        interbank.receiver.requires_structured_addresses = config.structured_addresses
 
 
 async def _start_message_search(
@@ -327,16 +344,19 @@ async def _start_intakes(
     """Return the ordinary intake, and that for instant payments if they are enabled."""
     ledger, database = inquiries.ledger, offers.database
     account = ledger.wallet.account if _is_shared(database) else None
-    checks = ledger.claims.find_reused_msg_id, processor.should_accept_early
+    validator = FileValidator(config.safe_refunds, processor.should_accept_early)
+    validator.file_checks.append(ledger.transactions.find_undeclared)
+    if config.safe_refunds and config.instant:
+        validator.file_checks.append(check_answers)
+    if config.structured_addresses:
+        validator.find_address_error = partial(find_address_error, ledger.before, database)
+    checks = ledger.claims.find_reused_msg_id, validator
     reserve_ms = CLAIM_MS if account else 0
     parts = database, offers.vault, unix_ms, inquiries.reporter.zone, *checks, reserve_ms, account
     ordinary, instant = Intake(*parts), InstantIntake(*parts)
     instant.offers, instant.ordinary = offers, ordinary
     for intake in (ordinary, instant):
         intake.screen_refused = partial(screening.screen_refused, ledger.wallet.account)
-        intake.file_checks.append(ledger.transactions.find_undeclared)
-        if config.structured_addresses:
-            intake.file_checks.append(partial(check_addresses, ledger.before, database))
     await ordinary.begin()
     return ordinary, instant if config.instant else None
 
@@ -361,6 +381,7 @@ def _build_responding_bank(config: IsoConfig) -> RespondingBank:
         config.clearing_system or None,
         config.member_id or None,
         config.name or None,
+        quotes_instant_payments=config.safe_refunds,
     )
 
 

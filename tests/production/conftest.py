@@ -98,7 +98,9 @@ def deployment(
         stack.callback(network.stop)
         network.found()
         receiver = start_webhook_receiver(stack, network)
-        network.start_unfunded_banks({"webhooks": [receiver.address]})
+        network.start_unfunded_banks(
+            {"webhooks": [receiver.address], "fund_customer_returns": True}
+        )
         rejected_files = []
         if any("rejected_files" in item.fixturenames for item in request.session.items):
             rejected_files = [pay_unfunded_file(*pair) for pair in permutations(network.banks)]

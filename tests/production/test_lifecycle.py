@@ -70,12 +70,15 @@ def test_gateway_payment_is_booked_and_delivered_only_if_it_settled(
     sender, payment = harness.senders["hub"], harness.payments["hub", history]
     order, hubs = sender.orders[history], (sender.payer_bank.hub, sender.payee_bank.hub)
     assert sender.balance_changes[history] == sum(step.moved for step in payment.history.payer)
+    # An offsetting payee has been made its bank's settlement account.
+    kind = "received" if "offset" in payment.history.actions else "credited"
     if payment.outcome.status == "settled":
-        assert hubs[1].wait_for_incoming(order).find("CdtrAcct/Id/IBAN") == order.creditor.iban
+        incoming = hubs[1].wait_for_message(kind, order.uetr, "pacs.008")
+        assert incoming.find("CdtrAcct/Id/IBAN") == order.creditor.iban
         for hub in hubs:
             hub.wait_for_booking(order)
     else:
-        assert hubs[1].find_messages("received", order.uetr, "pacs.008") == []
+        assert hubs[1].find_messages(kind, order.uetr, "pacs.008") == []
         assert [hub.find_messages("booked", order.uetr) for hub in hubs] == [[], []]
 
 

@@ -107,7 +107,7 @@ def test_customer_is_onboarded_and_paid_with_delegated_keys(production: Producti
     payer.run("payees", "add", creditor.name, account, "--iban", creditor.iban, "--as", "payees")
     order, status = payer.hub.pay(payer.hub.new_customer(), creditor, "12.50")
     assert status == Status("ACSC")
-    payee.hub.wait_for_incoming(order)
+    payee.hub.wait_for_message("credited", order.uetr, "pacs.008")
     assert payee.fetch_balance_minor(account=account) == 12_50
 
 

@@ -27,7 +27,7 @@ def test_refunds_and_return_never_exceed_the_payment(production, monkeypatch):
         return payee.hub.wait_for_status(payment_return)
 
     for order in orders:
-        payee.hub.wait_for_incoming(order)
+        payee.hub.wait_for_message("credited", order.uetr, "pacs.008")
     holder = "--subject", "bakery", "--participant", payee.name, "--account", account
     scopes = "--scope=submit", "--scope=read:accounts"
     token = payee.run("network", "token", ".", *holder, *scopes).strip()

@@ -86,8 +86,10 @@ def record_outgoing_flows(flows):
     flows.fetch(payment, "received", "pacs.004")
     creditor = replace(CREDITOR, bic="NONEFRPP", iban="FR7630006000011234567890189")
     flows.exchange("Rejected payment", build_sample("pacs.008", creditor=creditor))
+    flows.exchange("Invalid payment", build_sample("pacs.009", amount="125.001"))
+    miscounted = build_sample("pacs.009").xml.replace("<NbOfTxs>1<", "<NbOfTxs>2<")
     with pytest.raises(hub.MessageRefused) as refusal:
-        flows.ask("Invalid message", build_sample("pacs.009", amount="125.001"))
+        flows.ask("Unreadable file", hub.HubMessage(miscounted))
     flows.show("The response, with HTTP 422", refusal.value.response)
     flows.exchange("Pay another bank", build_sample("pacs.009"))
     flows.exchange("Send a customer's order", build_sample("pain.001"))

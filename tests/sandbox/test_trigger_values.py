@@ -134,7 +134,7 @@ def test_other_bank_sends_payments_files_and_recalls(hub, tmp_path):
     hub.wait_for(type="camt.056", uetr=uetr)
     assert "has none with the UETR" in hub.trigger("pacs.004", "--original=x", exit_code=1)
     assert "neither a file nor a type" in hub.trigger("camt.060", exit_code=1)
-    assert "IBAN" in hub.trigger("pacs.008", "--iban=DE00123", exit_code=1)
+    assert "Ccy" in hub.trigger("pacs.008", "--currency=EURO", exit_code=1)
 
 
 def test_restart_keeps_payments_and_a_scheduled_return(hub, sandbox, sandbox_process):

@@ -59,6 +59,14 @@ def list_pooled_accounts(snapshot: ReadSnapshot, bank: int) -> set[bytes]:
     return {root, get_settlement_accounts(snapshot).get(bank, root)}
 
 
+def list_past_pooled_accounts(snapshot: ReadSnapshot, bank: int) -> set[bytes]:
+    """Like `list_pooled_accounts`, with each account that has ever been the settlement account."""
+    query = _select_settlement_roles(snapshot.tables.controls.bank_roles)
+    rows = snapshot.connection.execute(query, {"until": snapshot.last_position})
+    holders = (row.holder for row in rows if row.bank == bank and row.holder)
+    return {derive_root_account(snapshot.genesis, bank), *holders}
+
+
 def list_blocked_funds_accounts(snapshot: ReadSnapshot, viewer: Viewer) -> list[bytes]:
     """Return the accounts that the viewer's bank has opened for seized money.
 

@@ -61,7 +61,13 @@ from tallystick.services.iso.screening.delivery_gate import (
 from tallystick.services.iso.store import interbank_store, offer_store
 from tallystick.services.iso.store.interbank_store import ROWS, Key, Row, State, decode_row
 from tallystick.services.iso.store.offer_state import OfferOutcome
-from tallystick.services.iso.store.outbox_store import OutboxEntry, delete_entries
+from tallystick.services.iso.store.outbox_store import (
+    INCOMING_KINDS,
+    Kind,
+    OutboxEntry,
+    delete_entries,
+)
+from tallystick.services.iso.store.own_accounts import OwnAccounts
 from tallystick.services.iso.store.stored_messages import decrypt_intact
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.changes import Topic
@@ -134,6 +140,8 @@ class _Batch(NamedTuple):
     unanswered: dict[int, InboundMessage]
     """The offers that were paid in time without a recorded answer, by ledger position."""
     early_recalls: dict[Key, bool]
+    credited: set[Key]
+    """The messages whose money is in a customer's ledger account."""
 
 
 class InboundDelivery:
@@ -156,7 +164,10 @@ class InboundDelivery:
         self._books = books
         self._vault = vault
         self._outbox = outbox
-        outbox.register("received", self._offer_messages)
+        for kind in INCOMING_KINDS:
+            outbox.register(kind, self._offer_messages)
+        self.own_accounts: OwnAccounts | None = None
+        """If set, payments to any other account are delivered as `credited`."""
         self._writer = writer
         self._on_dispute = on_dispute
         self.on_unapplied: Callable[[], None] = lambda: None
@@ -252,14 +263,17 @@ class InboundDelivery:
         if ledger_ms - self._last_cleanup_ms > CLEANUP_INTERVAL_MS and not has_backlog:
             overdue = _read_overdue_pending_keys(snapshot, ledger_ms - RETENTION_MARGIN_MS)
         fields = deliverable, screened, requests, mismatches, disputed, ledger_ms, overdue
-        return _Batch(*fields, unapplied, unanswered, early_recalls)
+        credited = self._select_credited(snapshot, screened.clear + screened.exempt)
+        return _Batch(*fields, unapplied, unanswered, early_recalls, credited)
+
+    def _select_credited(self, snapshot: ReadSnapshot, messages: list[InboundMessage]) -> set[Key]:
+        if self.own_accounts is None:
+            return set()
+        customers = self.own_accounts.select_others(snapshot, (item.payee for _, item in messages))
+        return {row.key for row, payment in messages if payment.payee in customers}
 
     async def _commit_batch(self, batch: _Batch) -> int:
-        """Record a batch in one transaction, and return how many messages it added to the outbox.
-
-        A folder gets its files immediately. Over HTTPS, screening ends when they are first offered.
-        """
-        messages, screened, requests = batch.deliverable, batch.screened, batch.late_requests
+        """Record a batch, and return how many messages it added to the outbox."""
         for payment in batch.mismatches:
             self._on_dispute(payment)
         for key in batch.unapplied:
@@ -269,30 +283,44 @@ class InboundDelivery:
             await self._books.database.write_durably(self._withhold_recalls, batch.early_recalls)
         if batch.unanswered:
             await self._books.database.write_durably(self._await_proofs, batch.unanswered)
-        if not (messages or screened.withheld or batch.disputed or batch.unapplied):
+        if not (batch.deliverable or batch.screened.withheld or batch.disputed or batch.unapplied):
             return 0
+        count = await self._deliver(batch, "received", batch.deliverable.keys() - batch.credited)
+        if batch.credited:
+            count += await self._deliver(batch, "credited", batch.credited)
+        return count
+
+    async def _deliver(self, batch: _Batch, kind: Kind, selection: set[Key]) -> int:
+        """Record one kind of message in one transaction, and return the number of new entries.
+
+        A folder gets its files immediately. Over HTTPS, screening ends when they are first offered.
+        """
+        messages = {key: item for key, item in batch.deliverable.items() if key in selection}
+        clear = [item for item in batch.screened.clear if item.row.key in selection]
+        requests = batch.late_requests
         is_immediate = self._outbox.folder is not None
 
         def record_batch(connection: Connection) -> list[OutboxEntry]:
-            interbank_store.mark_disputed(connection, batch.disputed)
-            interbank_store.mark_unapplied(connection, batch.unapplied)
-            self._gate.withhold(connection, screened)
+            if kind == "received":  # the batch's first transaction
+                interbank_store.mark_disputed(connection, batch.disputed)
+                interbank_store.mark_unapplied(connection, batch.unapplied)
+                self._gate.withhold(connection, batch.screened)
             states = interbank_store.lock_states(connection, list(messages))
             keys = [key for key in messages if states.get(key, State.QUEUED) is not State.QUEUED]
             if not is_immediate:
                 interbank_store.mark_queued(connection, keys)
-                keep_requests(connection, screened.clear)
-            elif not self._gate.mark_delivered(connection, keys, screened.clear):
+                keep_requests(connection, clear)
+            elif not self._gate.mark_delivered(connection, keys, clear):
                 return []
             add_requests(connection, self._vault, [requests[key] for key in requests.keys() & keys])
-            return list(map(to_outbox_entry, keys))
+            return [to_outbox_entry(key, kind) for key in keys]
 
         files = {
             to_outbox_entry(key).file_name: self._build_file(key, message, self._clock_ms())
             for key, message in messages.items()
             if is_immediate
         }
-        return len(await self._outbox.add("received", record_batch, files))
+        return len(await self._outbox.add(kind, record_batch, files))
 
     def _await_proofs(self, connection: Connection, offers: Mapping[int, InboundMessage]) -> None:
         """Treat unanswered offers as lost. Without a screening request, a release by officers
@@ -378,8 +406,9 @@ class InboundDelivery:
         states = interbank_store.lock_states(connection, keys)
         unqueued = [key for key in keys if states.get(key) is not State.QUEUED]
         rows = interbank_store.fetch_rows(connection, unqueued).values()
-        withheld = [to_outbox_entry(row.key).id for row in rows if row.state is State.WITHHELD]
-        delete_entries(connection, withheld)
+        withheld = [row.key for row in rows if row.state is State.WITHHELD]
+        ids = (to_outbox_entry(key, kind).id for key in withheld for kind in INCOMING_KINDS)
+        delete_entries(connection, ids)
         allowed = {message.row.key for message in screened.clear + screened.exempt}
         allowed |= {key for key, message in messages.items() if isinstance(message, Notice)}
         offered = {key for key in allowed if states.get(key) is State.QUEUED}
@@ -421,9 +450,9 @@ def _check_offers(
     return unapplied, [key for key in offers.keys() - unapplied if offers[key].is_unanswered]
 
 
-def to_outbox_entry(key: Key) -> OutboxEntry:
+def to_outbox_entry(key: Key, kind: Kind = "received") -> OutboxEntry:
     """Return a message's entry, which is named after the payment id and the sending bank."""
-    return OutboxEntry("received", f"{key.id.hex()}-{key.bank}", key.raw)
+    return OutboxEntry(kind, f"{key.id.hex()}-{key.bank}", key.raw)
 
 
 def _read_settled_payments(snapshot: ReadSnapshot) -> list[SettledInboundPayment]:

@@ -298,6 +298,11 @@ class ReceivedOffers:
         return compute_text_tokens(self.vault, id_) if id_ and id_ not in NO_TRANSACTION_IDS else ()
 
 
+def can_answer_offers(report: StatusReport) -> bool:
+    """Return whether a report names payments, and accepts or refuses each of them."""
+    return 0 < len(report.payments) == len(list(_iter_answers(report)))
+
+
 def _to_rejections(verdicts: Mapping[Key, Verdict]) -> Rejections:
     return {
         key.id: build_rejection(key.id, verdict.reason or "", verdict.text or "")

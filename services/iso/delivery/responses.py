@@ -358,10 +358,12 @@ class GatewayResponses:
         reference = rejection.reference or name
         writer = self._writer
         now = self._now()
-        if rejection.message is not None and self.documents.should_use_pain_002(rejection.message):
+        # A pain.002 would give the file the status RJCT, although it may repeat settled orders.
+        orders = None if self.documents.safe_refunds else rejection.message
+        if orders is not None and self.documents.should_use_pain_002(orders):
             reason = INVALID_FILE if rejection.reason == NOT_ACCEPTED_REASON else rejection.reason
             content = status_writer.build_initiation_rejection(
-                writer, rejection.message, reason, rejection.sentence, now, message_id
+                writer, orders, reason, rejection.sentence, now, message_id
             )
         else:
             content = status_writer.build_rejection_file(

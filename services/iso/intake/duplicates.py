@@ -10,7 +10,7 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 from itertools import chain
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import structlog
 
@@ -40,8 +40,15 @@ STALL_S_MAX: Final = 60.0
 """The longest such wait, however often this instance has lost a file."""
 POLL_S: Final = 0.25
 
-Resolved: TypeAlias = NewMessage | message_store.MessageRow | None
-"""A message to store, the stored one that it repeats, or None for a repeat within its batch."""
+
+class Copy(NamedTuple):
+    """A message that repeats a new one of its own file."""
+
+    key: bytes
+
+
+Resolved: TypeAlias = NewMessage | message_store.MessageRow | Copy
+"""A message to store, or the one that it repeats."""
 
 log = structlog.get_logger("iso")
 
@@ -98,7 +105,9 @@ class DuplicateResolver:
         variants = await self.read_stored_messages(
             {row.key for row in resolved if isinstance(row, NewMessage)} - keys
         )
-        return [variants[row.key][0] if row and row.key in variants else row for row in resolved]
+        return [
+            _find_repeated(row.key, variants) if row.key in variants else row for row in resolved
+        ]
 
     async def _assign_attempt_keys(
         self, new: Sequence[NewMessage], messages: Sequence[Message]
@@ -158,6 +167,11 @@ def reused_id_error(summary: Message) -> BadFile:
     return BadFile(FileRejection(summary.reference or "", REUSED_ID_TEXT, None, summary, REUSED_ID))
 
 
+def _find_repeated(key: bytes, stored: MessagesByKey) -> message_store.MessageRow | Copy:
+    is_released = key in stored and stored[key][0].state is not State.CHECKED
+    return stored[key][0] if is_released else Copy(key)
+
+
 def _resolve_duplicates(
     new_rows: Sequence[NewMessage], messages: Sequence[Message], stored: MessagesByKey
 ) -> list[Resolved]:
@@ -173,7 +187,7 @@ def _resolve_duplicates(
                 raise reused_id_error(message)
             key = derive_conflict_key(key, message)
         if key in holders:
-            resolved.append(stored[key][0] if key in stored else None)
+            resolved.append(_find_repeated(key, stored))
         else:
             holders[key] = message
             resolved.append(replace(new_row, key=key))

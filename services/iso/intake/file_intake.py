@@ -1,9 +1,8 @@
 """Reads a file of ISO 20022 messages into the gateway's database. The messages are queued for
-processing only if the whole file is valid.
+processing only if `validation` accepts the whole file.
 
-Nothing is paid from a file that contains an error or a future-dated payment that the ledger cannot
-queue. Duplicates are detected here: a repeated message gets its original response again, and a
-different message with the same UETR is left to `payment_attempts`. `worker` processes the messages.
+Duplicates are detected here: a repeated message gets its original response again, and a different
+message with the same UETR is left to `payment_attempts`. `worker` processes the messages.
 
 Small files that arrive together share one transaction, and each gets the result that it would get
 alone. Between instances, the unique key of a message decides which copy is the first.
@@ -25,8 +24,7 @@ from sqlalchemy import Connection
 from tallystick.common import tracing
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.errors import Unreadable
-from tallystick.network.iso20022.known_shapes import ShapeCache
-from tallystick.network.iso20022.messages import Message, iter_messages
+from tallystick.network.iso20022.messages import Message
 from tallystick.network.proofs.uetr_ids import ids_for_uetr, list_attempt_ids
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -34,13 +32,14 @@ from tallystick.services.database.store import payment_traces
 from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.intake.duplicates import (
     BadFile,
+    Copy,
     DuplicateResolver,
     Resolved,
     reused_id_error,
 )
 from tallystick.services.iso.intake.legacy_orders import LegacyOrders, index_legacy_orders
+from tallystick.services.iso.intake.validation import FileValidator
 from tallystick.services.iso.messages.data_subjects import referenced_uetrs
-from tallystick.services.iso.messages.execution_dates import FUTURE_DATE, find_future_date_error
 from tallystick.services.iso.messages.file_rejection import FileRejection
 from tallystick.services.iso.messages.message_ids import (
     derive_message_key,
@@ -50,7 +49,7 @@ from tallystick.services.iso.messages.message_ids import (
 from tallystick.services.iso.messages.status_requests import is_status_request
 from tallystick.services.iso.store import message_store, store_ownership
 from tallystick.services.iso.store.call_batcher import CallBatcher
-from tallystick.services.iso.store.order_files import add_file_summaries, is_summary
+from tallystick.services.iso.store.order_files import is_summary
 from tallystick.services.iso.store.original_payments import read_original_subjects
 from tallystick.services.iso.store.stored_messages import NewMessage, encrypt_messages
 from tallystick.services.personal_data.vault import Vault
@@ -89,6 +88,8 @@ class IntakeResult:
     """The new messages of a small file, which this instance may process without reading them."""
     has_status_requests: bool = False
     """Whether a file that was read in chunks contains a pacs.028."""
+    copies: list[int] = field(default_factory=list)
+    """A new message's number for each further copy in the file, if each gets its own status."""
 
 
 class Upload(NamedTuple):
@@ -116,7 +117,7 @@ class Intake:
         now_ms: Callable[[], int],
         zone: tzinfo,
         find_reused_id: Callable[[Sequence[Message]], Awaitable[Message | None]] | None = None,
-        accepts_early: Callable[[Message], Awaitable[bool]] | None = None,
+        validator: FileValidator | None = None,
         reserve_ms: int = 0,
         shared_account: bytes | None = None,
     ) -> None:
@@ -126,13 +127,11 @@ class Intake:
             zone: The time zone in which the network's days begin.
             find_reused_id: Checks the files that the store lacks against the ledger
                 (`FileClaims.find_reused_msg_id`).
-            accepts_early: Decides on a future-dated message
-                (`PaymentProcessor.should_accept_early`).
             reserve_ms: How long other instances leave the messages of a request or a small file to
                 this one.
             shared_account: The paying account, if other instances may use the same store.
         """
-        self._accepts_early = accepts_early
+        self.validator = validator or FileValidator()
         self._duplicates = DuplicateResolver(database, vault, find_reused_id)
         self._reserve_ms = reserve_ms
         self._shared_account = shared_account
@@ -140,14 +139,11 @@ class Intake:
         """Set while the outbox is full."""
         self.screen_refused: Callable[[Iterable[bytes]], Awaitable[None]] | None = None
         """Receives the content of a refused file or request before its rejection is reported."""
-        self.file_checks: list[Callable[[Sequence[Message]], Awaitable[FileRejection | None]]] = []
-        """The bank's own checks of valid messages."""
         self._database = database
         self._vault = vault
         self._now_ms = now_ms
         self._zone = zone
         self._lock = asyncio.Lock()
-        self._shapes = ShapeCache()
         self._requests = CallBatcher(self.ingest_small_files, SMALL_FILES_MAX, pause_s_max=0.03)
 
     async def begin(self) -> None:
@@ -187,7 +183,8 @@ class Intake:
         Raises:
             OperationalError: The store failed. No later file is stored, so the order is kept.
         """
-        for group in await asyncio.to_thread(list, _group_independent_files(uploads, self._shapes)):
+        groups = _group_independent_files(uploads, self.validator)
+        for group in await asyncio.to_thread(list, groups):
             if isinstance(group, Exception):
                 yield _to_rejection_or_error(group)
                 continue
@@ -245,20 +242,20 @@ class Intake:
         legacy = LegacyOrders(self._database, self._duplicates.read_stored_messages)
         batch = [message for file in files for message in file.messages]
         parents = (file.upload.traceparent for file in files for _ in file.messages)
-        resolved, (rows, is_own_store) = await self._store_batch(
+        validated, resolved, (rows, is_own_store) = await self._store_batch(
             batch, legacy, self._local_time(), insert, parents, partial(insert, expects_new=True)
         )
-        results, remaining = [], iter(resolved)
+        results, remaining = [], zip(resolved, validated, strict=True)
         for messages, _ in files:
-            own = list(islice(remaining, len(messages)))
-            pairs = zip(own, messages, strict=True)
+            pairs = list(islice(remaining, len(messages)))
+            own = [item for item, _ in pairs]
             new = [
                 (rows[item.key], message) for item, message in pairs if isinstance(item, NewMessage)
             ]
             numbers, repeated = [row.number for row, _ in new], _list_duplicate_numbers(own)
-            results.append(
-                IntakeResult(len(new), numbers, repeated, None, new if is_own_store else [])
-            )
+            result = IntakeResult(len(new), numbers, repeated, None, new if is_own_store else [])
+            result.copies = [rows[key].number for key in self._list_copied_keys(own)]
+            results.append(result)
         return results
 
     def _insert_released_messages(
@@ -338,15 +335,18 @@ class Intake:
             await self._database.write(message_store.add_messages, file, rows, self._now_ms())
             return len(rows)
 
-        messages = add_file_summaries(iter_messages(chunks, shapes=self._shapes))
+        messages = self.validator.parse(chunks)
         legacy = LegacyOrders(self._database, self._duplicates.read_stored_messages)
         now, total = self._local_time(), 0
         while batch := await asyncio.to_thread(list, islice(messages, MESSAGES_PER_TRANSACTION)):
-            resolved, count = await self._store_batch(
+            _, resolved, count = await self._store_batch(
                 batch, legacy, now, insert, repeat(traceparent)
             )
             repeated = _list_duplicate_numbers(resolved)
             result.repeated += repeated[: REPEATED_MAX - len(result.repeated)]
+            if keys := self._list_copied_keys(resolved)[: REPEATED_MAX - len(result.copies)]:
+                numbers = await self._database.read(message_store.find_numbers, keys)
+                result.copies += [numbers[key] for key in keys if key in numbers]
             result.has_status_requests |= any(map(is_status_request, batch))
             total += count
         return total
@@ -359,16 +359,16 @@ class Intake:
         insert: Callable[[Sequence[NewMessage]], Awaitable[T]],
         traceparents: Iterable[str],
         insert_if_new: Callable[[Sequence[NewMessage]], Awaitable[T]] | None = None,
-    ) -> tuple[Sequence[Resolved], T]:
+    ) -> tuple[Sequence[Message], Sequence[Resolved], T]:
         """Validate and encrypt messages, and insert those that are not duplicates.
 
         `insert_if_new` is tried first. It checks for duplicates within its own transaction.
+
+        Returns:
+            The validated messages, what the store has for each, and the result of the insert.
         """
         start_ns = time.time_ns()
-        await self._validate_messages(batch, now)
-        for check in self.file_checks:
-            if rejection := await check(batch):
-                raise BadFile(rejection)
+        batch = await self.validator.validate(batch, now)
         # A recall must not overtake a payment whose file another instance is reading.
         await self._duplicates.wait_for_other_files([*chain(*map(_list_referenced_ids, batch))])
         originals = await read_original_subjects(
@@ -381,7 +381,7 @@ class Intake:
         is_plain = len({row.key for row in new_rows}) == len(batch) and not tracing.is_enabled()
         if insert_if_new is not None and is_plain and not any(map(is_summary, batch)):
             with suppress(message_store.KeyTaken):
-                return new_rows, await insert_if_new(new_rows)
+                return batch, new_rows, await insert_if_new(new_rows)
         attempts_left = INSERT_ATTEMPTS_MAX
         while True:
             resolved = await self._duplicates.resolve(new_rows, batch)
@@ -392,35 +392,20 @@ class Intake:
                     self._database, "validate message", parents, start_ns
                 )
             try:
-                return resolved, await insert(
-                    [row for row in resolved if isinstance(row, NewMessage)]
-                )
+                unstored = [row for row in resolved if isinstance(row, NewMessage)]
+                return batch, resolved, await insert(unstored)
             except message_store.KeyTaken:
                 if not (attempts_left := attempts_left - 1):
                     raise
 
-    async def _validate_messages(self, messages: Sequence[Message], now: datetime) -> None:
-        """Raise `BadFile` at the first message that is invalid or too early."""
-        for message in messages:
-            reference = message.reference or ""
-            if message.faults:
-                error = message.faults[0]
-                further_errors = len(message.faults) - 1 + message.faults_more
-                text = str(error)
-                if further_errors:
-                    text += f" Further errors: {further_errors}."
-                raise BadFile(FileRejection(reference, text, error.element, message))
-            date_error = find_future_date_error(message, now)
-            if date_error and not (self._accepts_early and await self._accepts_early(message)):
-                raise BadFile(
-                    FileRejection(
-                        reference, str(date_error), date_error.element, message, FUTURE_DATE
-                    )
-                )
+    def _list_copied_keys(self, rows: Iterable[Resolved]) -> list[bytes]:
+        """Return the key of each message that repeats a new one of its own file."""
+        copies = (row.key for row in rows if isinstance(row, Copy))
+        return list(copies) if self.validator.isolates_errors else []
 
 
 def _group_independent_files(
-    uploads: Iterable[Upload], shapes: ShapeCache
+    uploads: Iterable[Upload], validator: FileValidator
 ) -> Iterator[list[SmallFile] | Exception]:
     """Parse files, and yield them in order: an error for an unreadable one, and otherwise groups
     that can share a transaction.
@@ -432,7 +417,7 @@ def _group_independent_files(
     group_keys = set[bytes]()
     for upload in uploads:
         try:
-            messages = list(add_file_summaries(iter_messages([upload.content], shapes=shapes)))
+            messages = list(validator.parse([upload.content]))
             valid = [message for message in messages if not message.faults]
             keys = set(map(derive_message_key, valid))
             related_keys = keys.union(*map(_list_referenced_ids, valid))
@@ -468,13 +453,5 @@ def _to_rejection_or_error(error: Exception) -> IntakeResult | Exception:
 
 
 def _list_duplicate_numbers(rows: Iterable[Resolved]) -> list[int]:
-    """Return the numbers of the repeated messages whose earlier responses are sent again.
-
-    Only messages from fully validated files are listed, since a message repeated within one file
-    has one response.
-    """
-    return [
-        row.number
-        for row in rows
-        if isinstance(row, message_store.MessageRow) and row.state is not State.CHECKED
-    ]
+    """Return the numbers of the repeated messages whose earlier responses are sent again."""
+    return [row.number for row in rows if isinstance(row, message_store.MessageRow)]

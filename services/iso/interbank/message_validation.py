@@ -23,6 +23,7 @@ from tallystick.network.wire.money import asset_decimals, format_amount
 from tallystick.services.iso.interbank import bounds
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice, RejectedMessage
 from tallystick.services.iso.interbank.travel_rule import find_missing_fields
+from tallystick.services.iso.messages.default_agents import find_omitted_agents
 from tallystick.services.iso.messages.recall_parts import narrow_recall
 
 PAYMENT_TYPES: Final = (CustomerTransfer, BankTransfer, Return)
@@ -49,6 +50,8 @@ def validate_announced_payment(
         return build_rejection(
             announced.payment, "FF01", f"{announced.name} is not an interbank payment message"
         )
+    if omitted := find_omitted_agents(message):
+        return build_rejection(announced.payment, "FF01", f"{next(iter(omitted))} is missing")
     if not now_ms <= announced.until_ms <= now_ms + bounds.UNTIL_MS_MAX:
         text = "the payment's deadline has passed or is too far in the future"
         return build_rejection(announced.payment, "AB03", text)

@@ -26,7 +26,7 @@ def find_future_date_error(message: Message, now: datetime) -> Fault | None:
         if _is_in_future(date_text, now):
             rule = (
                 f"is in the future (time zone {now.tzinfo}), and this gateway cannot schedule "
-                "the payment. Nothing in this file was paid or stored: resend it when it is due"
+                "the payment"
             )
             return Fault(element, date_text, rule, message.line)
     return None

@@ -8,6 +8,11 @@ import re
 from datetime import UTC, date
 from typing import Final
 
+from tallystick.network.iso20022.instant_fields import (
+    INSTANT,
+    find_acceptance_time,
+    has_local_instrument,
+)
 from tallystick.network.iso20022.messages import Message
 from tallystick.services.iso.messages.execution_dates import to_unix_ms
 from tallystick.services.iso.messages.payment_status import Verdict, gateway_rejection_status
@@ -46,7 +51,6 @@ TOO_OLD: Final = gateway_rejection_status(
 
 _RESERVED_CODES: Final = ("TM01", "ED05", "AM05", "AG03")
 """The payer's gateway would take these to allow another attempt, or to concern another payment."""
-_ACCEPTANCE_TIME: Final = re.compile(rb"<AccptncDtTm>([^<]*)<")
 _INSTANT_CODE: Final = re.compile(rb">\s*INST\s*<")
 _PAYMENT_END: Final = re.compile(rb"</(?:[\w.-]+:)?(?:CdtTrfTxInf|TxInf)\s*>")
 
@@ -58,9 +62,7 @@ def is_instant(message: Message) -> bool:
 
 def is_instant_document(name: str, canonical: bytes) -> bool:
     """Like `is_instant`. The transaction's local instrument overrides that of the group header."""
-    if not name.startswith("pacs.008"):
-        return False
-    return _get_terms(canonical).rpartition(b"<LclInstrm>")[2].startswith(b"<Cd>INST</Cd>")
+    return name.startswith("pacs.008") and has_local_instrument(canonical, INSTANT)
 
 
 def is_urgent(message: Message) -> bool:
@@ -83,8 +85,8 @@ def is_time_critical(file: bytes) -> bool:
 
 def read_deadline_ms(message: Message) -> int | None:
     """Return the last block time at which an instant payment can settle, if it states its time."""
-    match = _ACCEPTANCE_TIME.search(_get_terms(message.canonical))
-    return None if match is None else compute_deadline_ms(match[1].decode())
+    time = find_acceptance_time(message.canonical)
+    return None if time is None else compute_deadline_ms(time)
 
 
 def compute_deadline_ms(acceptance_time: str) -> int:
@@ -114,8 +116,3 @@ def normalize_refusal_code(code: str | None) -> str:
     """Return the reason code that both hubs get for a refusal, by default MS03."""
     is_valid = code is not None and re.fullmatch("[A-Z0-9]{4}", code)
     return code if code and is_valid and code not in _RESERVED_CODES else "MS03"
-
-
-def _get_terms(canonical: bytes) -> bytes:
-    """Return the start of a pacs.008, which excludes the arbitrary XML of supplementary data."""
-    return canonical.partition(b"<ChrgBr>")[0]

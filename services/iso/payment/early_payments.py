@@ -1,18 +1,19 @@
-"""Decides whether a future date or an unstructured address rejects a payment with its file."""
+"""Decides whether a future date or an unstructured address is an error in a payment.
 
-from collections.abc import Sequence
+An error that `is_isolated` rejects only its payment, whose id is then looked up as usual. Any other
+refuses the file, so a payment that may have been accepted before is accepted again.
+"""
 
 from tallystick.common.errors import OperationalError
+from tallystick.network.iso20022.errors import Fault
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.postal_addresses import find_address_fault
 from tallystick.network.proofs.uetr_ids import list_attempt_ids
 from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.messages.execution_dates import value_date
-from tallystick.services.iso.messages.file_rejection import FileRejection
 from tallystick.services.iso.messages.message_ids import (
     derive_conflict_key,
     derive_message_key,
-    is_payment_message,
 )
 from tallystick.services.iso.messages.queue_terms import NOT_DUE
 from tallystick.services.iso.payment.amounts import get_currency
@@ -26,12 +27,13 @@ from tallystick.services.sql.connections import Database
 
 
 async def should_accept_early(
-    signing: PaymentSigner, duplicate_check: DuplicateCheck, database: Database, message: Message
+    signing: PaymentSigner,
+    duplicate_check: DuplicateCheck,
+    database: Database,
+    message: Message,
+    is_isolated: bool,
 ) -> bool:
-    """Return whether to accept a future-dated message, instead of rejecting its file.
-
-    It is accepted if the ledger can queue it. It is also accepted if it may have been queued
-    before, because the rejection would tell the sender that nothing was paid.
+    """Return whether to accept a future-dated payment, because it can wait or is a duplicate.
 
     Raises:
         OperationalError: The nodes cannot be reached, so neither is known.
@@ -40,24 +42,21 @@ async def should_accept_early(
         return True
     if (await signing.rules.get_capabilities()).level < QUEUES_LEVEL:
         return False
-    if not is_payment_message(message):  # the summary of orders that have been accepted
-        return True
     now_ms = signing.wallet.now_ms()
     terms = await signing.compute_terms(message, get_currency(message), now_ms)
     if terms is not NOT_DUE:
         return True
-    return await _may_be_duplicate(duplicate_check, database, message)
+    return not is_isolated and await _may_be_duplicate(duplicate_check, database, message)
 
 
-async def check_addresses(
-    duplicate_check: DuplicateCheck, database: Database, messages: Sequence[Message]
-) -> FileRejection | None:
-    """Return the rejection of a file in which a new payment has an unstructured address."""
-    for message in filter(is_payment_message, messages):
-        fault = find_address_fault(message)
-        if fault and not await _may_be_duplicate(duplicate_check, database, message):
-            return FileRejection(message.reference or "", str(fault), fault.element, message)
-    return None
+async def find_address_error(
+    duplicate_check: DuplicateCheck, database: Database, message: Message, is_isolated: bool
+) -> Fault | None:
+    """Return the error for a payment's first unstructured address."""
+    fault = find_address_fault(message)
+    if fault and not is_isolated and await _may_be_duplicate(duplicate_check, database, message):
+        return None
+    return fault
 
 
 async def _may_be_duplicate(

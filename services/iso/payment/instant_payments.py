@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 import structlog
 
+from tallystick.network.iso20022.instant_fields import FEDNOW, INSTANT, has_local_instrument
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import decode
@@ -47,9 +48,15 @@ class InstantPayments:
 
     def warn_if_disabled(self, payments: Sequence[RoutedPayment]) -> None:
         """Log the instant payments that are about to be paid without a deadline."""
-        for payment in () if self.is_enabled else payments:
+        for payment in (item for item in payments if not item.terms.deadline_ms):
+            document = payment.message.canonical
             if instant_terms.is_instant(payment.message):
                 event = "an INST payment is paid without a deadline; set instant = true"
+            elif any(has_local_instrument(document, code) for code in (INSTANT, FEDNOW)):
+                event = "a payment is paid without a deadline; only a pacs.008 with INST is instant"
+            else:
+                continue
+            if not payment.route.original:  # a return only quotes the instrument
                 log.warning(event, payment=payment.row.key.hex())
 
     def count(

@@ -28,6 +28,7 @@ from tallystick.services.database.store.approvals import StoredApproval
 from tallystick.services.database.store.customer_payments import add_customer_payments
 from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundPayment, SendResults
 from tallystick.services.iso.messages.bank_codes import is_same_bank
+from tallystick.services.iso.messages.invalid_payments import build_invalid_status
 from tallystick.services.iso.messages.payment_status import (
     AWAITS_APPROVAL,
     HELD,
@@ -307,12 +308,14 @@ class PaymentProcessor:
             for row, message in payments
         }
 
-    async def should_accept_early(self, message: Message) -> bool:
+    async def should_accept_early(self, message: Message, is_isolated: bool) -> bool:
         """Return whether to accept a future-dated message. See `early_payments`."""
         ledger = self._ledger
         if ledger.instant.is_instant(message):  # its value date plays no part
             return True
-        return await should_accept_early(ledger.signing, ledger.before, self._database, message)
+        return await should_accept_early(
+            ledger.signing, ledger.before, self._database, message, is_isolated
+        )
 
     async def _route_payments(
         self,
@@ -333,7 +336,9 @@ class PaymentProcessor:
         if unsigned and (self._ledger.instant.is_enabled or self._screening.debtors.may_have_stops):
             listed = await self._database.read(self._screening.debtors.find_stopped, unsigned)
         for row, message, route, amount in resolved:
-            if not _is_instructing_agent(message, self._writer):
+            if message.payment_faults:
+                verdict = build_invalid_status(message)
+            elif not _is_instructing_agent(message, self._writer):
                 verdict = gateway_rejection_status(
                     "AGNT",
                     "InstgAgt is another bank. This gateway pays only its own bank's instructions.",
@@ -342,6 +347,8 @@ class PaymentProcessor:
                 verdict = route
             elif isinstance(amount, Verdict):
                 verdict = amount
+            elif route.obstacle:
+                verdict = route.obstacle
             elif route.customer in stopped:
                 verdict = stopped[route.customer]
             elif row.number in listed and not route.original:

@@ -39,6 +39,8 @@ class Route:
     """For a return, the parties of the original, who are screened with it."""
     is_ordered_return: bool = False
     """Whether compliance officers have ordered this return."""
+    obstacle: Verdict | None = None
+    """Why no new payment may take this route."""
 
 
 class Routing(Protocol):

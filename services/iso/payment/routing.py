@@ -44,6 +44,7 @@ from tallystick.services.iso.payment.payment_routes import Route
 from tallystick.services.iso.screening.delivery_gate import is_return_allowed
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tallystick.services.iso.store.interbank_store import Key, Side, decrypt_messages, fetch_rows
+from tallystick.services.iso.store.own_accounts import OwnAccounts
 from tallystick.services.personal_data.identifiers import (
     account_number_identifier,
     iban_identifier,
@@ -67,6 +68,11 @@ _BOOKS_BEHIND: Final = Verdict(
 _OWN_CUSTOMER: Final = gateway_rejection_status(
     "AG01",
     "The creditor is a customer of this bank and has no ledger account. Book the payment in the bank's own system.",
+)
+_CUSTOMER_HAS_FUNDS: Final = gateway_rejection_status(
+    "AG01",
+    "The payment went to a customer's ledger account, so the bank would pay this return itself. "
+    "The customer can send the money back with `tallystick refund`.",
 )
 
 
@@ -115,6 +121,8 @@ class DirectoryRouter:
             bank_codes: BICs by national bank code, for orders that have only IBANs.
             catch_up: Waits for the books to reach the ledger, and returns whether they have.
         """
+        self.own_accounts: OwnAccounts | None = None
+        """If set, the hub cannot return a payment to any other account."""
         self._catch_up = catch_up
         self._books = books
         self._vault = vault
@@ -221,6 +229,8 @@ class DirectoryRouter:
         ordered = find_ordered_returns(snapshot.connection, self._bank, [original.id])
         if (original.payer, original.id) in ordered:
             return replace(route, is_ordered_return=True)
+        if self.own_accounts and self.own_accounts.select_others(snapshot, [original.payee]):
+            route = replace(route, obstacle=_CUSTOMER_HAS_FUNDS)
         parties: tuple[ScreenedParty, ...] = ()
         use = find_indexed_use(snapshot, original.payer, original.id)
         if use is None or any(use.request or b""):

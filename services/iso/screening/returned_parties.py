@@ -1,6 +1,6 @@
 """Finds the parties of the payment that an incoming return repays. A pacs.004 need not name any."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 from sqlalchemy import select
 
@@ -11,7 +11,9 @@ from tallystick.services.compliance.screening.requests import LOST_NAMES
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.ledger import id_suffixes
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
+from tallystick.services.iso.messages.payment_status import SETTLED
 from tallystick.services.iso.screening.named_parties import extract_parties, names_both_customers
+from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import Key, Side, decrypt_messages, fetch_rows
 from tallystick.services.personal_data.vault import Vault
 
@@ -31,8 +33,9 @@ def read_originals(
             continue
         ids = list(filter(derive_return_ids, ids_for_uetr(parsed.uetr)))
         rows = fetch_rows(connection, [Key(Side.SENT, bank, id_) for id_ in ids])
-        messages = [sent for sent in decrypt_messages(vault, list(rows.values())) if sent]
-        parties = tuple(party for sent in messages for party in extract_parties(sent.document))
+        documents = [sent.document for sent in decrypt_messages(vault, [*rows.values()]) if sent]
+        documents = documents or _read_resent_documents(snapshot, vault, bank, ids)
+        parties = tuple(party for document in documents for party in extract_parties(document))
         if not (parties or names_both_customers(extract_parties(item.document))):
             query = select(ledger.request).filter_by(status=int(Status.SETTLED))
             query = query.where(ledger.id_end.in_(id_suffixes(ids)), ledger.id.in_(ids))
@@ -40,3 +43,30 @@ def read_originals(
                 parties = (ScreenedParty(f"Payment {parsed.uetr}", LOST_NAMES.role),)
         originals[bytes(item.payment)] = parties
     return originals
+
+
+def _read_resent_documents(
+    snapshot: ReadSnapshot, vault: Vault, bank: int, ids: Sequence[bytes]
+) -> list[bytes]:
+    """Return the hub's messages for these payments to a bank, which it resends after a restore.
+
+    Only ACSC proves that a message is the one that was paid.
+    """
+    connection, tables = snapshot.connection, snapshot.tables
+    ledger, accounts = tables.payments.c, tables.accounts.c
+    query = select(ledger.id).where(
+        ledger.id_end.in_(id_suffixes(ids)),
+        ledger.id.in_(ids),
+        ledger.status == int(Status.SETTLED),
+        accounts.number == ledger.payee,
+        accounts.participant == bank,
+    )
+    rows = message_store.find_messages(connection, set(connection.scalars(query))).values()
+    responses = message_store.read_responses(connection, [row.number for row in rows])
+    paid = [
+        row
+        for row in rows
+        if any(response.status == SETTLED for response in responses.get(row.number, ()))
+    ]
+    pairs = message_store.decrypt_intact_rows(vault, paid)
+    return [message.canonical for _, message in pairs if message]

@@ -26,7 +26,7 @@ from tallystick.services.iso.store import message_store
 REUSED_ID: Final = "DU01"
 REUSED_ID_TEXT: Final = (
     "This MsgId was already used for this account, with different orders. The earlier file "
-    "remains valid, and nothing in this one is paid. Send new orders with a new MsgId."
+    "remains valid, also for orders that this one repeats. Send only new orders with a new MsgId."
 )
 
 _HALF_BYTES: Final = 16
@@ -62,7 +62,7 @@ def add_file_summaries(messages: Iterable[Message]) -> Iterator[Message]:
     for message in messages:
         content = message.content
         if not isinstance(content, Initiation):
-            if not message.hash_of_parts:  # a batched pacs.008 needs no summary
+            if not message.hash_of_parts:  # an interbank batch needs no summary
                 yield message
         elif message.order:
             digest.update(deduplication_hash(message))

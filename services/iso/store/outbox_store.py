@@ -6,7 +6,7 @@ commit their numbers out of order.
 
 from collections.abc import Collection, Iterable, Sequence
 from itertools import accumulate
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple, get_args
 
 from sqlalchemy import Connection, Executable, bindparam, delete, exists, func, select, update
 from sqlalchemy.dialects import postgresql, sqlite
@@ -19,11 +19,12 @@ from tallystick.services.personal_data.person_keys import KEY_LIST
 from tallystick.services.sql.batches import batched
 from tallystick.services.sql.changes import Topic, announce
 
-Kind = Literal["out", "received", "booked", "offers"]
-"""Responses, messages from other banks, notifications, and offers of instant payments with their
-statuses. Each is also the name of a folder.
+Kind = Literal["out", "received", "booked", "offers", "credited"]
+"""Responses, messages from other banks, notifications, offers of instant payments with their
+statuses, and payments to customers' ledger accounts. Each is also the name of a folder.
 """
-KINDS: Final[tuple[Kind, ...]] = ("out", "received", "booked", "offers")
+KINDS: Final[tuple[Kind, ...]] = get_args(Kind)
+INCOMING_KINDS: Final[tuple[Kind, ...]] = ("received", "credited")
 
 BOOKINGS_MAX: Final = 5_000
 """Number of booked entries after which no further message is loaded at the same time."""
@@ -48,7 +49,7 @@ _OVERFLOW: Final = (
     select(OUTBOX.c.number).filter_by(kind=bindparam("kind")).offset(bindparam("count")).limit(1)
 )
 _IS_UNOFFERED: Final = exists().where(
-    OUTBOX.c.kind == "received",
+    OUTBOX.c.kind.in_(INCOMING_KINDS),
     PASSED.c.key == OUTBOX.c.source,
     PASSED.c.state == int(State.QUEUED),
 )
@@ -160,7 +161,7 @@ def find_traces(
     ids = {row.number: row.key for row in connection.execute(query)} if numbers else {}
     by_sender = {payment_traces.OWN_HUB: {item: ids.get(numbers[item], b"") for item in numbers}}
     for entry in entries:
-        if entry.kind == "received":
+        if entry.kind in INCOMING_KINDS:
             key = decode_key(entry.source)
             by_sender.setdefault(key.bank, {})[entry] = key.id
     contexts: dict[OutboxEntry, tuple[bytes, str]] = {}

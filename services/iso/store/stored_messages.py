@@ -10,6 +10,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from tallystick.network.iso20022.errors import Fault
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.values import Content, Header
 from tallystick.services.database.tables.gateway import SearchTokens
@@ -44,6 +45,7 @@ class _StoredMessage(msgspec.Struct, array_like=True, frozen=True):
     content: bytes
     """A payment's packed content, which avoids parsing its XML again. Empty for other messages."""
     is_batched: bool = False
+    payment_faults: tuple[Fault, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,6 +124,7 @@ def _pack_message(message: Message) -> bytes:
         message.hash_of_parts,
         msgspec.msgpack.encode(message.content) if is_payment_message(message) else b"",
         message.is_batched,
+        message.payment_faults,
     )
     return msgspec.msgpack.encode(stored)
 
@@ -150,4 +153,5 @@ def _unpack_message(data: bytes) -> Message:
         hash_of_parts=stored.hash,
         reference=stored.reference,
         is_batched=stored.is_batched,
+        payment_faults=stored.payment_faults,
     )

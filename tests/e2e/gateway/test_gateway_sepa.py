@@ -190,6 +190,26 @@ async def test_batch_that_is_resent_whole_reordered_and_singly_pays_once(
     assert await fetch_payee_balance(net) == before + 2_00
 
 
+async def test_each_payment_of_a_faulty_batch_gets_a_status_that_survives_a_restore(
+    net, new_gateway_dir
+):
+    paid, new, wrong, card = (payment_on(str(uuid.uuid4()), 0) for _ in range(4))
+    paid = paid.replace("<TwnNm>Bonn</TwnNm><Ctry>DE</Ctry>", "<AdrLine>Bonn</AdrLine>")
+    invalid = wrong.replace(">FR14", ">FR15"), card.replace("2026-117", "4111111111111111")
+    batch = to_batch(paid, new, *invalid, payment_on(str(uuid.uuid4()), 365))
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await send(hub, paid) == ["ACSC"]
+    async with run_gateway(new_gateway_dir(), safe_refunds=True, structured_addresses=True) as hub:
+        assert await send(hub, batch) == ["ACSC", "ACSC", "RJCT AC01", "RJCT DT04", "RJCT FF01"]
+    async with run_gateway(new_gateway_dir(), safe_refunds=True) as hub:
+        assert await hub.answers(wrong, card) == ["RJCT AC01", "RJCT FF01"]
+        cover = payment_on(str(uuid.uuid4()), 0).replace("INDA", "COVE")
+        assert await hub.answers(cover.replace(">FR14", ">FR15")) == [""]
+        assert "<RjctgPtyRsn>AG03<" in hub.responses[0]
+    assert await fetch_payee_balance(net) == before + 2_00
+
+
 async def test_strict_gateway_refuses_address_lines_unless_the_payment_was_made(
     net, new_gateway_dir, uetr
 ):

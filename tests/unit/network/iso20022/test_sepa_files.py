@@ -33,7 +33,7 @@ def test_batched_payment_equals_the_same_payment_sent_alone():
         assert [(item.canonical, item.content, item.order) for item in payments] == [
             (item.canonical, item.content, 0) for item in alone
         ]
-    assert "only one payment" in str(read([BATCH.encode()], shapes=shapes)[0].faults[0])
+    assert list(read([BATCH.encode()], shapes=shapes)) == payments
 
 
 @pytest.mark.parametrize(
@@ -54,6 +54,7 @@ def test_invalid_batch_is_refused_and_its_other_payments_can_be_screened(old, ne
     *payments, whole = salvage_messages([text.encode()])
     assert error in str(whole.faults[0])
     assert len(payments) == readable
+    assert read([text.encode()]) == (whole,)
 
 
 def test_cleared_payment_needs_no_instructed_agent():
