@@ -33,7 +33,10 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
             "sandbox.commands:app",
             "Run a test network with your own bank, its staff, and a simulated second bank.",
             FRAUD,
-            subcommands={"certify": Entry("sandbox.certify:certify")},
+            subcommands={
+                "certify": Entry("sandbox.certify:certify"),
+                "example-hub": Entry("sandbox.example_hub:print_example_hub"),
+            },
         ),
         "pay": Entry("pay.commands:pay", "Send a payment and verify its receipt."),
         "request": Entry("request.commands:request", "Create a payment request."),

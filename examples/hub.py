@@ -5,23 +5,24 @@
     python hub.py balance IBAN
 
 You can kill it at any time. It commits each message together with its booking, and only then sends
-or acknowledges the message.
+or acknowledges the message. Its bank needs `safe_refunds = true`, as in a new sandbox.
 """
 
 import sqlite3
 import sys
 import time
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from decimal import Decimal
 from threading import Thread
 
 from tallystick import WalletError, hub
 from tallystick.hub import Customer, HubClient, HubMessage
 
-BIC, BANK_FOLDER = "BANKDEFF", "sandbox/bank-a"
+BIC, BANK_FOLDER, SUSPENSE = "BANKDEFF", "sandbox/bank-a", "suspense"
 RETRY_S, RESEND_PENDING_S = 1, 60
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS accounts (iban PRIMARY KEY, name, town, country, cents);
+CREATE TABLE IF NOT EXISTS entries (type, reference, iban, cents);
 CREATE TABLE IF NOT EXISTS outgoing (type, reference, xml, iban, status, due DEFAULT 0);
 CREATE TABLE IF NOT EXISTS incoming (sender, reference, xml, iban);
 CREATE TABLE IF NOT EXISTS handled (id PRIMARY KEY, xml);
@@ -38,19 +39,21 @@ def transaction():
 
 
 def read_balance(db, iban):
-    row = db.execute("SELECT cents FROM accounts WHERE iban = ?", [iban]).fetchone()
+    change = "SELECT coalesce(sum(cents), 0) FROM entries WHERE iban = accounts.iban"
+    row = db.execute(f"SELECT cents + ({change}) FROM accounts WHERE iban = ?", [iban]).fetchone()
     return row and Decimal(row[0]).scaleb(-2)
 
 
-def book(db, iban, amount):
-    db.execute("UPDATE accounts SET cents = cents + ? WHERE iban = ?", [int(amount * 100), iban])
+def book(db, iban, message, sign=1):
+    row = message.type, message.reference, iban, sign * int(message.amount * 100)
+    db.execute("INSERT INTO entries VALUES (?, ?, ?, ?)", row)
 
 
-def enqueue(db, message, iban=None):
+def enqueue(db, message, iban=SUSPENSE):
     """Store a message for sending, and debit its amount."""
     row = message.type, message.reference, message.xml, iban
     db.execute("INSERT INTO outgoing (type, reference, xml, iban) VALUES (?, ?, ?, ?)", row)
-    book(db, iban, -message.amount)
+    book(db, iban, message, -1)
 
 
 def pay(db, iban, amount, creditor):
@@ -61,20 +64,15 @@ def pay(db, iban, amount, creditor):
     enqueue(db, hub.build_payment(debtor, creditor, amount), iban)
 
 
-def finish(db, message_type, reference, status):
-    """Record a final status, and refund a rejection. A repeated status matches no row."""
-    rows, key = "type = ? AND reference = ? AND status IS NULL", (message_type, reference)
-    for xml, iban in db.execute(f"SELECT xml, iban FROM outgoing WHERE {rows}", key):
-        if status == "RJCT":
-            book(db, iban, HubMessage(xml).amount)
-    db.execute(f"UPDATE outgoing SET status = ? WHERE {rows}", (status, *key))
-
-
 def handle_status(db, report):
+    """Record the first final status, and refund only RJCT. PDNG and BLCK are not final."""
     if report.type == "pacs.002" and report.is_final:
-        # After AM05, a payment with this UETR may have settled. MS03 may be a sanctions hit.
-        status = "REVIEW" if report.reason in ("AM05", "MS03") else report.status
-        finish(db, report.original_type, report.reference, status)
+        rows = "type = ? AND reference = ? AND status IS NULL"
+        key = "pacs.004" if report.original_type == "pacs.004" else "pacs.008", report.reference
+        for xml, iban in db.execute(f"SELECT xml, iban FROM outgoing WHERE {rows}", key):
+            if report.status == "RJCT":
+                book(db, iban, HubMessage(xml))
+        db.execute(f"UPDATE outgoing SET status = ? WHERE {rows}", (report.status, *key))
 
 
 def find_refusal_reason(db, payment):
@@ -84,19 +82,13 @@ def find_refusal_reason(db, payment):
 
 
 def handle_payment(db, payment):
-    if reason := find_refusal_reason(db, payment):
+    reason = find_refusal_reason(db, payment)
+    iban = SUSPENSE if reason else payment.find("CdtrAcct/Id/IBAN")
+    row = payment.sender[:8], payment.reference, payment.xml, iban
+    db.execute("INSERT INTO incoming VALUES (?, ?, ?, ?)", row)
+    book(db, iban, payment)
+    if reason:
         enqueue(db, hub.build_return(payment, reason))
-    else:
-        iban = payment.find("CdtrAcct/Id/IBAN")
-        row = payment.sender[:8], payment.reference, payment.xml, iban
-        db.execute("INSERT INTO incoming VALUES (?, ?, ?, ?)", row)
-        book(db, iban, payment.amount)
-
-
-def handle_return(db, message):
-    query = "SELECT iban FROM outgoing WHERE type = 'pacs.008' AND reference = ?"
-    for (iban,) in db.execute(query, [message.reference]):
-        book(db, iban, message.amount)
 
 
 def handle_recall(db, recall):
@@ -117,13 +109,15 @@ def handle_message(db, message):
     row = message.id, message.xml
     if not db.execute("INSERT OR IGNORE INTO handled VALUES (?, ?)", row).rowcount:
         return  # a repeated delivery
-    match message.kind, message.type:  # other messages do not change a customer's balance
+    match message.kind, message.type:  # nothing else is booked, not even `credited`
         case "out", "pacs.002":
             handle_status(db, message)
         case "received", "pacs.008":
             handle_payment(db, message)
         case "received", "pacs.004":
-            handle_return(db, message)
+            query = "SELECT iban FROM outgoing WHERE type = 'pacs.008' AND reference = ?"
+            (iban,) = db.execute(query, [message.reference]).fetchone() or [SUSPENSE]
+            book(db, iban, message)
         case "received", "camt.056":
             for recall in message.split():
                 handle_recall(db, recall)
@@ -147,20 +141,18 @@ def send_messages(client):
         query = "SELECT rowid, xml FROM outgoing WHERE status IS NULL AND due < ?"
         rows = db.execute(query, [time.time()]).fetchall()
     for rowid, xml in rows:
-        message = HubMessage(xml)
-        status = "SENT" if message.type == "camt.029" else None  # it gets no status report
-        try:
+        message, reports = HubMessage(xml), []
+        with suppress(hub.MessageRefused):
             reports = client.send(message)
-        except hub.MessageRefused as error:
-            print(error, file=sys.stderr)
-            reports, status = [], "RJCT"
+        if message.type == "pacs.008" and not any(report.status for report in reports):
+            with suppress(hub.MessageRefused):  # an admi.002 is no status, so ask for one
+                reports = client.send(hub.build_status_request(message))
         with transaction() as db:
-            due = time.time() + RESEND_PENDING_S
+            # A camt.029 gets no status, so it is never due again.
+            due = None if message.type == "camt.029" else time.time() + RESEND_PENDING_S
             db.execute("UPDATE outgoing SET due = ? WHERE rowid = ?", [due, rowid])
             for report in reports:
                 handle_status(db, report)
-            if status:
-                finish(db, message.type, message.reference, status)
 
 
 def repeat(step, client):

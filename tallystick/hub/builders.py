@@ -89,22 +89,30 @@ def build_payment(
     )
 
 
-def build_return(payment: HubMessage, reason: str, value_date: date | None = None) -> HubMessage:
-    """Build the return of a payment's whole amount.
+def build_return(
+    payment: HubMessage,
+    reason: str,
+    value_date: date | None = None,
+    *,
+    amount: Decimal | str | None = None,
+) -> HubMessage:
+    """Build a payment's return. A payment has only one, even if that is partial.
 
     Args:
         payment: The pacs.008 or pacs.009 that you received.
         reason: The reason code, such as `AC04` for a closed account, or `FOCR` after a recall.
         value_date: The settlement date. The default is today in UTC.
+        amount: The amount to return. The default is the whole amount.
 
     Returns:
         A pacs.004.
     """
+    amount = payment.find("IntrBkSttlmAmt") if amount is None else amount
     return_id = derive_id(
         "R", payment.uetr or str(uuid.uuid5(uuid.NAMESPACE_OID, payment.reference))
     )
     details = (
-        render_amount("RtrdIntrBkSttlmAmt", payment.find("IntrBkSttlmAmt"), payment.currency)
+        render_amount("RtrdIntrBkSttlmAmt", amount, payment.currency)
         + render_date("IntrBkSttlmDt", value_date)
         + _copy_elements(payment, InstgAgt="InstdAgt", InstdAgt="InstgAgt")
         + parent_element("RtrRsnInf", code_element("Rsn", reason))

@@ -30,7 +30,7 @@ class GatewayError(WalletError, OperationalError):
 
 
 class MessageRefused(GatewayError):
-    """The request contains an invalid message, so the gateway executed none of its messages."""
+    """The gateway executed none of the request's messages. An earlier copy may still have paid."""
 
     code = "MESSAGE_REFUSED"
     response: HubMessage
@@ -94,7 +94,8 @@ class HubClient:
             message: A message, or the XML of one or more messages.
 
         Returns:
-            The responses, which may be pending. The outbox also delivers them.
+            The responses, which may be pending, or an admi.002 without a status. The outbox also
+            delivers them.
 
         Raises:
             MessageRefused: A message is invalid.
@@ -127,7 +128,9 @@ class HubClient:
             The response with the final status.
 
         Raises:
-            StatusUnknown: There is no final status yet. The payment may still settle.
+            MessageRefused: The first response was an admi.002. Send a status request.
+            StatusUnknown: There is no final status yet. The payment may still settle, or its funds
+                are blocked.
             ValueError: The message was sent, but does not have exactly one status.
         """
         deadline_s = time.monotonic() + timeout_s
@@ -135,6 +138,8 @@ class HubClient:
         while True:
             try:
                 responses = self.send(message)
+                if [response.type for response in responses] == ["admi.002"]:
+                    raise MessageRefused(responses[0])
                 if len(responses) > 1 or not all(response.status for response in responses):
                     raise ValueError("the message was sent, but has no single status: use `send`")
                 if responses and responses[0].is_final:
@@ -157,7 +162,7 @@ class HubClient:
 
         Args:
             wait_s: How long to wait for a message, up to 30 seconds.
-            kind: Only messages of this kind: `out`, `received`, `booked` or `offers`.
+            kind: Only messages of this kind: `out`, `received`, `credited`, `booked` or `offers`.
             limit: The maximum number of messages, up to 500.
 
         Returns:

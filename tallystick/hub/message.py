@@ -18,7 +18,7 @@ class HubMessage:
     id: str = ""
     """The message's id in the outbox, which is the same in every delivery."""
     kind: str = ""
-    """The part of the outbox: `out`, `received`, `booked` or `offers`."""
+    """The part of the outbox: `out`, `received`, `credited`, `booked` or `offers`."""
 
     @cached_property
     def document(self) -> Element:
@@ -92,7 +92,7 @@ class HubMessage:
 
     @property
     def is_final(self) -> bool:
-        """Whether the message reports a final status."""
+        """Whether the message reports a final status. `BLCK` is not final: `RJCT` may follow."""
         return self.status in ("ACSC", "RJCT", "CNCL", "RJCR")
 
     @property

@@ -20,6 +20,7 @@ from typer.testing import CliRunner
 from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick import WalletError
 from tallystick.__main__ import app
+from tallystick.deploy.sandbox.certify import procedure
 from tallystick.deploy.sandbox.certify.proxy import FaultProxy
 from tallystick.deploy.sandbox.certify.scenarios import SCENARIOS, Certification, HubMistake
 from tallystick.hub import HubClient, build_payment
@@ -29,15 +30,18 @@ EXAMPLE = Path(__file__).resolve().parents[2] / "examples/hub.py"
 SOURCE = EXAMPLE.read_text()
 
 SEND = "reports = client.send(message)"
-ON_LOST_RESPONSE = f"{SEND}\n        except hub.StatusUnknown:\n            "
+SEND_ONCE = f"with suppress(hub.MessageRefused):\n            {SEND}"
+ON_LOST_RESPONSE = f"try:\n            {SEND}\n        except hub.StatusUnknown:\n            "
+ASSUME_REJECTION = "reports = [hub.build_offer_response(message, 'MS03')]"
+IF_FINAL = 'if report.type == "pacs.002" and report.is_final:'
 BUGS = [
-    ("payment", "book(db, iban, -message.amount)", "pass", r"\+0.00 instead of -11.25"),
+    ("payment", "book(db, iban, message, -1)", "pass", r"\+0.00 instead of -11.25"),
     ("rejection", "reference = ? AND status IS NULL", "reference = ?", r"\+12.25 instead of \+0"),
-    ("pending", SEND, f"{SEND}; status = 'RJCT'", r"\+0.00 instead of -13.25"),
-    ("lost-request", SEND, ON_LOST_RESPONSE + "reports = []; give_up()", "did not resend"),
+    ("pending", SEND, f"{SEND}; {ASSUME_REJECTION}", r"\+0.00 instead of -13.25"),
+    ("lost-request", SEND_ONCE, ON_LOST_RESPONSE + "reports = []; give_up()", "did not resend"),
     (
         "lost-response",
-        SEND,
+        SEND_ONCE,
         ON_LOST_RESPONSE + "reports = client.send(xml.replace(message.uetr, str(uuid.uuid4())))",
         "several payments",
     ),
@@ -52,24 +56,49 @@ BUGS = [
     (
         "unknown-account",
         "hub.build_return(payment, reason))",
-        "HubMessage(hub.build_return(payment, reason).xml.replace('>19.25<', '>19.00<')))",
+        "hub.build_return(payment, reason, amount='19.00'))",
         "returned 19.00 instead of 19.25",
     ),
     ("recall", '"FOCR"), iban)', '"FOCR"))', r"\+20.25 instead of \+0"),
     ("instant", 'case "received", "pacs.008"', 'case _, "pacs.008"', r"instead of \+21.25"),
     ("instant-refusal", "answer_offer(message, reason)", "answer_offer(message)", "it accepted"),
+    (
+        "blocked-funds",
+        IF_FINAL,
+        f"report = HubMessage(report.xml.replace('BLCK', 'RJCT'))\n    {IF_FINAL}",
+        r"after BLCK.* \+0.00 instead of -23.25",
+    ),
+    (
+        "conflicting-duplicate",
+        "reports = client.send(hub.build_status_request(message))",
+        ASSUME_REJECTION,
+        r"\+0.00 instead of -24.25",
+    ),
+    (
+        "partial-return",
+        "book(db, iban, message)",
+        "book(db, iban, HubMessage(*db.execute('SELECT xml FROM outgoing').fetchone()))",
+        r"\+0.00 instead of -5.05",
+    ),
+    (
+        "ledger-credit",
+        'case "received", "pacs.008"',
+        'case "received" | "credited", "pacs.008"',
+        "it returned a payment",
+    ),
 ]
 """A scenario, the example's code, its faulty replacement, and the expected report."""
 FURTHER_BUGS = [
     ("payment", SEND, "reports = client.send(xml.replace('SHAR', 'X'))", "refused.*ChrgBr"),
     (
         "lost-response",
-        SEND,
+        SEND_ONCE,
         ON_LOST_RESPONSE + "reports = client.send(xml.replace('SHAR', 'SLEV'))",
         "AM05",
     ),
     ("unknown-account", "enqueue(db, hub.build_return(payment, reason))", "give_up()", "did not"),
     ("instant", "client.answer_offer(message, reason)", "pass", "did not answer"),
+    ("blocked-funds", "report.is_final", "report.status != 'PDNG'", r"-23.25 instead of \+0"),
 ]
 
 
@@ -145,7 +174,7 @@ def play_scenario(sandbox, name, source):
 
 
 def test_example_hub_passes_certification(sandbox, monkeypatch):
-    assert len(SOURCE.splitlines()) < 200
+    assert len(SOURCE.splitlines()) < 190
     assert [bug[0] for bug in BUGS] == list(SCENARIOS)
 
     def run_in_process(_control, *arguments):
@@ -154,7 +183,7 @@ def test_example_hub_passes_certification(sandbox, monkeypatch):
             exec(SOURCE, {"__name__": "__main__"})
         return output.getvalue()
 
-    # Starting Python for each of the 19 commands would double the test's duration.
+    # Starting Python for each command would double the test's duration.
     monkeypatch.setattr("tallystick.cli.sandbox.certify._HubControl._run", run_in_process)
     result = run_certify(sandbox, "--json", "--command=hub.py")
     assert result.exit_code == 0, result.output
@@ -181,8 +210,11 @@ def test_command_operates_hub(sandbox):
     assert (result.exit_code, result.stdout) == (0, "\nThe hub passed 1 of 1 scenarios.\n")
 
 
-def test_typed_balance_is_judged(sandbox):
-    result = run_certify(sandbox, "--only=repeated-delivery", answers="1.000,00\n1000\n1000 EUR\n")
+def test_typed_balance_is_judged(sandbox, monkeypatch):
+    monkeypatch.setattr(procedure, "has_safe_refunds", lambda _bank: False)  # an older sandbox
+    options = "--only=repeated-delivery", "--only=blocked-funds"
+    result = run_certify(sandbox, *options, answers="1.000,00\n1000\n1000 EUR\n")
+    assert "cannot play blocked-funds" in result.stderr
     assert result.exit_code == 1
     assert "is not a number such as" in result.stderr
     assert "repeated-delivery: the balance changed by +0.00 instead of +18.25" in result.stdout
@@ -192,7 +224,7 @@ def test_example_hub_books_once_despite_crashes(sandbox):
     hub, url, client = load_hub(), sandbox.own.gateway_url, sandbox.own.connect_hub()
     opening = call_hub(hub, "read_balance")
     kill = "__import__('signal').raise_signal(9)"
-    credit, acknowledge = "book(db, iban, payment.amount)", "client.acknowledge(messages)"
+    credit, acknowledge = "book(db, iban, payment)", "client.acknowledge(messages)"
 
     def crash(old, new):
         with start_hub(url, change_example(old, new)) as process:

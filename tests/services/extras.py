@@ -70,7 +70,8 @@ def build_wheel(folder: Path) -> Path:
     source, ignored = folder / "source", shutil.ignore_patterns("__pycache__", "*.so")
     for name in _SOURCES:
         shutil.copytree(ROOT / name, source / name, symlinks=True, ignore=ignored)
-    shutil.copytree(ROOT / "requirements", source / "requirements")
+    for name in ("requirements", "examples"):
+        shutil.copytree(ROOT / name, source / name)
     for name in ("pyproject.toml", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, source)
     options = ("--no-deps", "--no-build-isolation", "--no-index", "-w", folder)

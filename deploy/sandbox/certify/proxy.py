@@ -24,9 +24,11 @@ from tallystick.network.iso20022.messages import salvage_messages
 from tallystick.network.transport.https_client import pinned_tls_context
 from tallystick.server.bounds import BODY_BYTES_MAX
 
-Fault = Literal["lose request", "lose response", "report pending"]
+Fault = Literal["lose request", "lose response", "report pending", "send conflict"]
 CLAIM_S_MAX: Final = 5
 """A longer claim would hide the messages that the proxy withholds or repeats."""
+CONFLICT_ATTEMPTS: Final = 5
+"""A conflicting duplicate is pending until its original has settled."""
 _HEADERS: Final = ("authorization", "accept", "content-type", "retry-after")
 
 
@@ -89,9 +91,20 @@ class FaultProxy:
             report = build_offer_response(payment).xml.replace("<TxSts>ACCP", "<TxSts>PDNG")
             text = re.sub(r"Content-Length: \d+\r\n", "", response.text or "")  # of a MIME part
             response.body = re.sub("<Document.*?</Document>", lambda _: report, text).encode()
+        elif payment and fault == "send conflict":
+            response = await self._send_conflict(request, payment)
         elif fault and request.transport:
             request.transport.abort()
         traffic.sent += messages
+        return response
+
+    async def _send_conflict(self, request: web.Request, payment: HubMessage) -> web.Response:
+        """Return the gateway's response to another message with the payment's id."""
+        copy = re.sub("<EndToEndId>[^<]*", "<EndToEndId>CONFLICT", payment.xml).encode()
+        for _ in range(CONFLICT_ATTEMPTS):
+            response = await self._forward(request, copy)
+            if "admi.002" in (response.text or ""):
+                break
         return response
 
     async def _fetch(self, request: web.Request) -> web.Response:

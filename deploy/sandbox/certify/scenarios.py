@@ -1,5 +1,6 @@
 """The certification scenarios. They judge only the hub's requests and its customer's balance."""
 
+import secrets
 import time
 import uuid
 from collections.abc import Callable, Iterable
@@ -9,14 +10,26 @@ from functools import partial
 from typing import Final, TypeVar
 
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.sandbox.certify import staff
 from tallystick.deploy.sandbox.certify.proxy import Fault, FaultProxy, Traffic
 from tallystick.deploy.sandbox.layout import Sandbox
-from tallystick.hub import Customer, HubMessage, build_payment, build_recall, build_return
+from tallystick.deploy.sandbox.trigger_values import LISTED_NAME
+from tallystick.hub import (
+    Customer,
+    HubMessage,
+    build_iban,
+    build_payment,
+    build_recall,
+    build_return,
+)
 from tallystick.hub.samples import CREDITOR, DEBTOR
 
 T = TypeVar("T")
 
 UNKNOWN_CUSTOMER: Final = replace(DEBTOR, name="Petra Lindner", iban="DE62370400440532013001")
+LEDGER_CUSTOMER: Final = replace(DEBTOR, name="Alice Weber", iban="DE35370400440532013002")
+RETURNED_SHARE: Final = Decimal("0.8")
+NEED_SAFE_REFUNDS: Final = ("blocked-funds", "conflicting-duplicate", "ledger-credit")
 INSTANT_ATTEMPTS: Final = 3
 """A busy machine can miss an instant payment's deadline through no fault of the hub."""
 _TIMEOUT_REASONS: Final = ("AB03", "AB05", "AB06", "AB08")
@@ -38,6 +51,7 @@ class Certification:
     delay_s: float
     amount: Decimal = Decimal(0)
     """Differs for each scenario, so that late messages of another one are not mistaken for it."""
+    _opening: Decimal = Decimal(0)
     _balance: Decimal | None = None
 
     def play(self, name: str) -> None:
@@ -45,16 +59,24 @@ class Certification:
         self.proxy.traffic = Traffic()
         self.amount = Decimal("11.25") + list(SCENARIOS).index(name)
         opening, self._balance = self._balance, None
-        opening = self._read_final_balance() if opening is None else opening
+        self._opening = self._read_final_balance() if opening is None else opening
         expected = SCENARIOS[name][0](self) * self.amount
         self._balance = self._read_final_balance()
         if len(references := {payment.reference for payment in self._list_payments()}) > 1:
             raise HubMistake(f"it sent one order as several payments: {', '.join(references)}")
-        reports = self.proxy.traffic.acknowledged
-        if references & {report.reference for report in reports if report.reason == "AM05"}:
+        conflicts = {
+            report.reference or report.find("ErrLctn")
+            for report in self.proxy.traffic.acknowledged
+            if report.reason == "AM05"
+        }
+        if references & conflicts and name != "conflicting-duplicate":
             raise HubMistake("it changed the payment before resending it, and got AM05")
-        if (change := self._balance - opening) != expected:
+        if (change := self._balance - self._opening) != expected:
             raise HubMistake(f"the balance changed by {change:+.2f} instead of {expected:+.2f}")
+
+    def read_balance_change(self) -> Decimal:
+        """Return the change in this scenario so far, once the hub has handled every message."""
+        return self._read_final_balance() - self._opening
 
     def wait_for(
         self, find: Callable[[], Iterable[T]], action: str, is_delivery: bool = False
@@ -75,14 +97,20 @@ class Certification:
             time.sleep(0.05)
         raise HubMistake(self.proxy.traffic.refusals[0])
 
-    def wait_for_delivery(self, payment: HubMessage, kind: str, message_type: str) -> HubMessage:
-        """Wait until the hub acknowledges a message about a payment, other than a PDNG."""
+    def wait_for_delivery(
+        self,
+        payment: HubMessage,
+        kind: str,
+        message_type: str,
+        ignored_statuses: tuple[str, ...] = ("PDNG", "BLCK"),
+    ) -> HubMessage:
+        """Wait until the hub acknowledges a message about a payment."""
         return self.wait_for(
             lambda: (
                 message
                 for message in self.proxy.traffic.acknowledged
                 if (message.kind, message.type) == (kind, message_type)
-                if message.reference == payment.reference and message.status != "PDNG"
+                if message.reference == payment.reference and message.status not in ignored_statuses
             ),
             f"fetch and acknowledge the {message_type} for {payment.reference}",
             is_delivery=True,
@@ -98,40 +126,46 @@ class Certification:
         if reply.type == "pacs.004":
             if reply.amount != self.amount:
                 raise HubMistake(f"it returned {reply.amount} instead of {self.amount}")
-            self._require_status(reply, "ACSC")
+            self.require_status(reply, "ACSC")
         return reply
+
+    def make_hub_send(self, creditor: Customer) -> HubMessage:
+        """Order a payment, and wait until the hub has sent it."""
+        self.order_payment(self.amount, creditor)
+        payment = self.wait_for(self._list_payments, f"send a pacs.008 of {self.amount} EUR")
+        terms = payment.find("DbtrAcct/Id/IBAN"), payment.find("CdtrAcct/Id/IBAN"), payment.currency
+        if terms != (DEBTOR.iban, creditor.iban, "EUR"):
+            raise HubMistake(f"its pacs.008 has the wrong accounts or currency: {', '.join(terms)}")
+        return payment
 
     def make_hub_pay(self, fault: Fault | None = None, creditor: Customer = CREDITOR) -> HubMessage:
         """Order a payment, and wait until the hub has its final status."""
         traffic = self.proxy.traffic
         if fault:
             traffic.faults[self.amount], traffic.withholds_outbox = fault, True
-        self.order_payment(self.amount, creditor)
-        payment = self.wait_for(self._list_payments, f"send a pacs.008 of {self.amount} EUR")
-        terms = payment.find("DbtrAcct/Id/IBAN"), payment.find("CdtrAcct/Id/IBAN"), payment.currency
-        if terms != (DEBTOR.iban, creditor.iban, "EUR"):
-            raise HubMistake(f"its pacs.008 has the wrong accounts or currency: {', '.join(terms)}")
+        payment = self.make_hub_send(creditor)
         if fault == "lose request":
             payment = self.wait_for(lambda: self._list_payments()[1:], "resend the payment")
         elif fault:
             time.sleep(self.delay_s)
         traffic.withholds_outbox = False
-        self._require_status(payment, "ACSC" if creditor == CREDITOR else "RJCT")
+        self.require_status(payment, "ACSC" if creditor == CREDITOR else "RJCT")
         return payment
 
-    def send_to_hub(self, message: HubMessage) -> HubMessage:
+    def send_to_hub(self, message: HubMessage, kind: str = "received") -> HubMessage:
         """Make the other bank send a payment or return, and wait until the hub has it."""
         report = self.sandbox.other.connect_hub().wait_for_status(message)
         if report.status != "ACSC":
             problem = f"the other bank's {message.type} was rejected with {report.reason}"
             raise OperationalError(f"{problem}; run `tallystick sandbox --reset`")
-        self.wait_for_delivery(message, "received", message.type)
+        self.wait_for_delivery(message, kind, message.type)
         if message.type == "pacs.008":
             self.wait_for_delivery(message, "booked", "camt.054")
         return message
 
-    def _require_status(self, message: HubMessage, status: str) -> None:
-        report = self.wait_for_delivery(message, "out", "pacs.002")
+    def require_status(self, message: HubMessage, status: str) -> None:
+        ignored = tuple(code for code in ("PDNG", "BLCK") if code != status)
+        report = self.wait_for_delivery(message, "out", "pacs.002", ignored)
         if report.status != status:
             result = f"{report.status} {report.reason} {report.find('AddtlInf')}".strip(" .")
             raise HubMistake(f"its {message.type} should get {status}, but got {result}")
@@ -211,7 +245,42 @@ def _play_offer(run: Certification, creditor: Customer = DEBTOR) -> int:
     return int(is_accepted)
 
 
-SCENARIOS: Final[dict[str, tuple[Callable[[Certification], int], str]]] = {
+def _play_blocked_funds(run: Certification) -> int:
+    iban = build_iban("FR", f"99998{secrets.randbelow(10**18):018}")  # a cleared one has no hit
+    creditor = replace(CREDITOR, name=LISTED_NAME, iban=iban)
+    payment = run.make_hub_send(creditor)
+    if (name := payment.find("Cdtr/Nm")) != creditor.name:
+        raise HubMistake(f"its pacs.008 names the creditor {name} instead of {creditor.name}")
+    hit = staff.confirm_hit(run.sandbox.own, creditor)
+    try:
+        run.require_status(payment, "BLCK")
+        change = run.read_balance_change()
+    finally:
+        staff.release_funds(run.sandbox.own, hit, run.amount)
+    run.require_status(payment, "RJCT")
+    if change != -run.amount:
+        raise HubMistake(
+            f"after BLCK, the balance had changed by {change:+.2f} instead of {-run.amount:+.2f}"
+        )
+    return 0
+
+
+def _play_partial_return(run: Certification) -> Decimal:
+    amount = round(RETURNED_SHARE * run.amount, 2)
+    run.send_to_hub(build_return(run.make_hub_pay(), "MS02", amount=amount))
+    return RETURNED_SHARE - 1
+
+
+def _play_ledger_credit(run: Certification) -> int:
+    staff.register_ledger_customer(run.sandbox, LEDGER_CUSTOMER, "alice")
+    credit = run.send_to_hub(build_payment(CREDITOR, LEDGER_CUSTOMER, run.amount), "credited")
+    run.make_hub_pay()  # a return that the hub has stored would leave before this payment
+    if any((sent.type, sent.uetr) == ("pacs.004", credit.uetr) for sent in run.proxy.traffic.sent):
+        raise HubMistake("it returned a payment that is in the customer's own ledger account")
+    return -1
+
+
+SCENARIOS: Final[dict[str, tuple[Callable[[Certification], int | Decimal], str]]] = {
     "payment": (_play_payment, "Send a payment, and debit it once."),
     "rejection": (_play_rejection, "Refund a rejection once, however often it is reported."),
     "pending": (partial(_play_payment, fault="report pending"), "After PDNG, wait for the status."),
@@ -227,6 +296,13 @@ SCENARIOS: Final[dict[str, tuple[Callable[[Certification], int], str]]] = {
         partial(_play_offer, creditor=UNKNOWN_CUSTOMER),
         "Refuse an offer for an unknown account.",
     ),
+    "blocked-funds": (_play_blocked_funds, "After BLCK, keep the debit until RJCT follows."),
+    "conflicting-duplicate": (
+        partial(_play_payment, fault="send conflict"),
+        "After an admi.002, do not refund or pay again.",
+    ),
+    "partial-return": (_play_partial_return, "Credit only the amount that was returned."),
+    "ledger-credit": (_play_ledger_credit, "Neither book nor return a `credited` payment."),
 }
 """Each scenario's rule, after a function that plays it and returns the expected change of the
 balance as a multiple of the amount.

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from decimal import Decimal
+from pathlib import Path
 
 import pytest
 from typer.testing import CliRunner
@@ -9,6 +10,7 @@ from typer.testing import CliRunner
 from demos.iso_cross_check import MessageValidator
 from tallystick import hub
 from tallystick.__main__ import app
+from tallystick.hub.builders import build_message
 from tallystick.hub.samples import CREDITOR, DEBTOR, SAMPLE_TYPES
 from tests.unit.network.iso20022.samples import (
     UETR,
@@ -20,6 +22,11 @@ from tests.unit.network.iso20022.samples import (
 
 REJECTED = 200, sample_document("pacs.002.001.10").encode()
 PENDING = 200, REJECTED[1].replace(b"RJCT", b"PDNG")
+BLOCKED = 200, REJECTED[1].replace(b"RJCT", b"BLCK")
+CONFLICT = (
+    200,
+    build_message("admi.002.001.01", "Rsn", "<RjctgPtyRsn>AM05</RjctgPtyRsn>").xml.encode(),
+)
 
 
 def run_sample(*arguments):
@@ -53,6 +60,11 @@ def test_sample_names_bad_input(arguments, cause):
     result = run_sample(*arguments.split())
     assert result.exit_code == 2
     assert cause in result.stderr
+
+
+def test_command_prints_example_hub():
+    source = (Path(__file__).parents[3] / "examples/hub.py").read_text("utf-8")
+    assert CliRunner().invoke(app, ["sandbox", "example-hub"]).stdout == source
 
 
 def test_replies_identify_payment_without_uetr():
@@ -133,7 +145,9 @@ def test_wait_for_status_resends_same_message_until_final(connect):
     [
         ([(401, b"")], hub.GatewayError),
         ([(422, REJECTED[1])], hub.MessageRefused),
+        ([CONFLICT], hub.MessageRefused),
         ([PENDING], hub.StatusUnknown),
+        ([BLOCKED], hub.StatusUnknown),
         ([TimeoutError(), (401, b"")], hub.StatusUnknown),
         ([(200, REJECTED[1] * 2)], ValueError),
     ],
