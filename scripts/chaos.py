@@ -3,10 +3,11 @@
 The bank has two instances of each service, and PostgreSQL under Patroni. Both banks' hubs send
 payments, files, pain.001 orders, recalls and returns over HTTPS. Every kind of fault occurs at
 least once. Three kinds lose data while payments are held, queued, awaiting approval and in flight.
-Parties are listed and frozen meanwhile, and their money must stay where it is. Afterwards, each
-stored message must have one final status, which agrees with the ledger, each clean payment its
-delivery and notifications, and the balances must reconcile. The seed fixes the traffic and the
-faults, but not their timing. Installing the servers requires root.
+Parties are listed and frozen meanwhile, and officers confirm or clear their hits, some late.
+Afterwards, each stored message must be blocked or have one final status, which agrees with the
+ledger, and each clean payment its delivery and notifications. The example hub keeps both banks'
+books: each debit must end as one credit, refund or block, and the balances must reconcile. The seed
+fixes the traffic and the faults, but not their timing. Installing the servers requires root.
 """
 
 import argparse
@@ -25,6 +26,7 @@ from typing import Final
 
 from localnet.errors import ScriptError
 from localnet.hub_accidents import lose_commits, open_gap, require_lost_message, restore_backup
+from localnet.hub_customers import CUSTOMER_MIX, CustomerTraffic
 from localnet.hub_pending import PendingPayments, poll_wallets
 from localnet.hub_sanctions import Sanctions
 from localnet.hub_traffic import HubTraffic, run_hubs
@@ -61,7 +63,7 @@ class Campaign:
 
     def run(self, minutes: float, per_s: float = 1.0) -> list[str]:
         """Inject faults for `minutes`, and return the discrepancies that remain."""
-        self.traffic.start(per_s)
+        self.traffic.start(per_s, CUSTOMER_MIX)
         started_s, faults = time.monotonic(), list[str]()
         for file_size in cycle(self.file_sizes):
             if (
@@ -74,6 +76,8 @@ class Campaign:
             time.sleep(self.rng.uniform(1.0, 3.0))
             if fault == "gap" and self.fault_counts[fault]:
                 continue  # it lasts more than twice the validity
+            if fault in ACCIDENTS or not self.fault_counts:
+                self.sanctions.cause_late_hits()
             inject = self._lose_data if fault in ACCIDENTS else self._inject
             inject(fault, file_size, time.monotonic() - started_s)
             self.fault_counts[fault] += 1
@@ -129,7 +133,7 @@ class Campaign:
         expired_s = time.monotonic() - traffic.network.validity_s / 2
         traffic.records.overdue |= {o.uetr for o in pending.orders if traffic.sent_s[o] < expired_s}
         sanctions.fund_queue()
-        poll_wallets(sanctions.review_hits, "a stopped payment has no final status")
+        poll_wallets(sanctions.review_hits, "a payment with a hit is still pending")
 
     def _inject(self, fault: str, file_size: int, elapsed_s: float) -> None:
         network, rng = self.traffic.network, self.rng
@@ -201,7 +205,9 @@ def main(arguments: list[str]) -> int:
     print(f"seed {options.seed}; the logs are in {folder}, and are kept on failure", flush=True)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # stop the servers
     try:
-        with run_hubs(folder, options.seed, options.confidential, VALIDITY_S) as traffic:
+        with run_hubs(
+            folder, options.seed, options.confidential, VALIDITY_S, traffic_class=CustomerTraffic
+        ) as traffic:
             campaign = Campaign(
                 traffic,
                 random.Random(f"faults {options.seed}"),
@@ -216,7 +222,7 @@ def main(arguments: list[str]) -> int:
     if problems:
         print(format_problems(problems), file=sys.stderr)
         return 1
-    print("every status, delivery, notification and balance agrees with the ledger")
+    print("every status, delivery, notification, booking and balance agrees with the ledger")
     shutil.rmtree(folder)
     return 0
 

@@ -54,6 +54,8 @@ class HttpsHub:
         self.bic = bank.bic
         self.failure_times_s: list[float] = []
         """When each request failed or timed out."""
+        self.on_content: Callable[[str, bytes], None] = lambda _id, _content: None
+        """Gets each outbox message before it is acknowledged, and each response with the id ""."""
         self._on_event, self._stop = on_event, stop
         self._context = pinned_tls_context(bank.party.get_endpoint(BOOKS)[1])
         self._token = bank.party.token(HUB_TOKEN)
@@ -62,10 +64,14 @@ class HttpsHub:
 
     def submit(self, text: str, resends: bool = True, port: int = 0) -> bool:
         """POST messages, first to `port` if given, and return whether a gateway confirmed them."""
+        return self.post(text, resends, port) is not None
+
+    def post(self, text: str, resends: bool = True, port: int = 0) -> bytes | None:
+        """Like `submit`, but return the response's body, or None if there was no response."""
         body = self._request("POST", "", text.encode(), resends, port)
-        for event in read_events(self.bic, "", body) if body else ():
-            self._on_event(event)
-        return body is not None
+        if body:
+            self._receive("", body)
+        return body
 
     def request_status(self, uetr: str) -> bool:
         """Get the status of one of the bank's payments, and return whether it has any."""
@@ -79,10 +85,14 @@ class HttpsHub:
         while body := self._request("GET", "/outbox?wait=1&limit=200"):
             messages = json.loads(body)["messages"]
             for message in messages:
-                for event in read_events(self.bic, message["id"], message["document"].encode()):
-                    self._on_event(event)
+                self._receive(message["id"], message["document"].encode())
             if ids := [message["id"] for message in messages]:
                 self._request("POST", "/outbox/ack", json.dumps({"ids": ids}).encode())
+
+    def _receive(self, id_: str, content: bytes) -> None:
+        for event in read_events(self.bic, id_, content):
+            self._on_event(event)
+        self.on_content(id_, content)
 
     def _request(
         self, method: str, path: str, body: bytes = b"", resends: bool = True, port: int = 0

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from localnet.https_hub import Event
-from localnet.hub_messages import Order
+from localnet.hub_messages import Customer, Order
 
 PAYMENT, RETURN = "pacs.008", "pacs.004"
 STOPPED: Final = ("RJCT MS03", "RJCT DS02")
@@ -21,8 +21,9 @@ ACCEPTED, REFUSED, IGNORED = "instant", "instant, refused", "instant, ignored"
 REFUSAL: Final = "AC04"
 TIMED_OUT: Final = ("RJCT AB03", "RJCT AB05", "RJCT AB06", "RJCT AB08", "RJCT MS03")
 """The statuses of an instant payment during an outage. MS03 stands for missing screening."""
+BLOCKED: Final = "BLCK"
 
-_INTERIM_CODES: Final = ("PDNG", "PDCR")
+_INTERIM_CODES: Final = ("PDNG", "PDCR", BLOCKED)
 
 
 class Transfer(NamedTuple):
@@ -57,12 +58,22 @@ class HubRecords:
     screening_bic: str = ""
     stopped: set[Order] = field(default_factory=set)
     """The payments with a party that the bank with `screening_bic` has listed or frozen."""
+    frozen: set[Customer] = field(default_factory=set)
+    """That bank's frozen customers. A refund to one of them stays in their frozen account."""
+    cleared_s: dict[str, float] = field(default_factory=dict)
+    """By UETR, when officers began to clear a namesake's payment. It is infinite until then."""
     issued_minor: Counter[str] = field(default_factory=Counter)
     """What each bank was issued in the asset that none of its payments settles in."""
 
     def list_finished(self) -> set[tuple[str, str]]:
         """Return the message type and UETR of all that has a final status in an outbox."""
         return {_get_subject(event) for event in self.events if event.id and _is_final(event)}
+
+    def list_blocked(self) -> set[tuple[str, str]]:
+        """Like `list_finished`, for the screening bank's stopped payments that have BLCK."""
+        uetrs = {order.uetr for order in self.stopped if order.debtor.bic == self.screening_bic}
+        reports = (event for event in self.events if event.id and event.code == BLOCKED)
+        return {_get_subject(event) for event in reports if event.uetr in uetrs}
 
     def group_offer_statuses(self) -> dict[str, set[str]]:
         """Return the payee's statuses, other than PDNG, for each instant payment that it knows."""
@@ -91,22 +102,14 @@ def audit(
     """Return every discrepancy. `balances` has each bank's balance from every source, and
     `blocked_minor` each amount that is blocked at the screening bank.
     """
-    codes: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
-    """The final codes in responses and in the outbox, by message type and UETR."""
-    outbox_counts: Counter[tuple[str, str]] = Counter()
-    for event in filter(_is_final, records.events):
-        codes[_get_subject(event)].add(event.code)
-        outbox_counts[_get_subject(event)] += bool(event.id)
-    for key in (("camt.029", uetr) for uetr in records.forgotten):
-        # A recall that overtook its lost payment can succeed when it is processed again.
-        if codes[key] == {"CNCL", "RJCR"}:
-            codes[key], outbox_counts[key] = {"CNCL"}, min(1, outbox_counts[key])
+    codes, outbox_counts = _group_final_codes(records)
     ordered, settled = set(map(Transfer.from_order, records.orders)), Counter(ledger)
     problems = [f"paid {count} times: {entry}" for entry, count in settled.items() if count > 1]
     problems += [f"paid without an order: {entry}" for entry in settled.keys() - ordered]
     problems += [f"refused: {event}" for event in records.events if event.kind == "admi.002"]
     recalls = [("camt.029", uetr) for uetr in records.recalls]
-    for key in *(entry[:2] for entry in ordered), *recalls:
+    still_blocked = {key for key in records.list_blocked() if not codes[key]}
+    for key in {entry[:2] for entry in ordered}.union(recalls) - still_blocked:
         if outbox_counts[key] != 1 or len(codes[key]) != 1:
             count = "several" if outbox_counts[key] else "no"
             problems.append(f"{count} final statuses in the outbox: {key} {sorted(codes[key])}")
@@ -115,13 +118,17 @@ def audit(
     withheld = stopped.intersection(settled) - outgoing
     problems += [f"listed or frozen money moved: {entry}" for entry in outgoing & settled.keys()]
     problems += _compare_blocks(withheld, outgoing, blocked_minor)
+    problems += _compare_screening_statuses(records, settled)
     problems += _compare_offers(records, settled, withheld)
     instant = {Transfer.from_order(o): o.text for o in records.orders if o.acceptance_time}
     for entry in ordered:
         is_recalled = entry.kind == PAYMENT and entry.uetr in records.recalls
         expected = {"ACSC", *([RECALLED] if is_recalled else ())}
         expected.update(EXPIRED if entry.uetr in records.overdue else ())
-        expected.update((*STOPPED, *EXPIRED) if entry in outgoing else ())
+        if entry in outgoing or (
+            entry.payer == records.screening_bic and entry.uetr in records.cleared_s
+        ):
+            expected.update(STOPPED, EXPIRED)
         expected.update(TIMED_OUT if entry in instant else ())
         expected.update([f"RJCT {REFUSAL}"] if instant.get(entry) == REFUSED else ())
         for code in codes[entry[:2]]:
@@ -139,6 +146,41 @@ def audit(
     problems += _compare_deliveries(records.events, settled, withheld)
     problems += _compare_balances(records, ledger, balances, opening_minor)
     return problems
+
+
+def _group_final_codes(
+    records: HubRecords,
+) -> tuple[defaultdict[tuple[str, str], set[str]], Counter[tuple[str, str]]]:
+    """Return all final codes, and the number of them in the outbox, by message type and UETR."""
+    codes: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
+    outbox_counts: Counter[tuple[str, str]] = Counter()
+    for event in filter(_is_final, records.events):
+        codes[_get_subject(event)].add(event.code)
+        outbox_counts[_get_subject(event)] += bool(event.id)
+    for key in (("camt.029", uetr) for uetr in records.forgotten):
+        # A recall that overtook its lost payment can succeed when it is processed again.
+        if codes[key] == {"CNCL", "RJCR"}:
+            codes[key], outbox_counts[key] = {"CNCL"}, min(1, outbox_counts[key])
+    return codes, outbox_counts
+
+
+def _compare_screening_statuses(
+    records: HubRecords, settled: Collection[Transfer]
+) -> Iterator[str]:
+    """BLCK tells only the payer's hub that a payment has failed. An open hit releases nothing."""
+    settled_keys = {entry[:2] for entry in settled}
+    payees = {(order.message_type[:8], order.uetr): order.creditor.bic for order in records.orders}
+    for event, arrival_s in records.events.items():
+        if event.code.startswith(BLOCKED):
+            if _get_subject(event) in settled_keys:
+                yield f"status contradicts the ledger: {event}"
+            if event.code != BLOCKED or event.bic == payees.get(_get_subject(event)):
+                yield f"block disclosed: {event}"
+        is_release = event.bic == records.screening_bic and (
+            _is_final(event) or event.kind == PAYMENT
+        )
+        if is_release and arrival_s < records.cleared_s.get(event.uetr, 0):
+            yield f"released before its hit was cleared: {event}"
 
 
 def _compare_offers(

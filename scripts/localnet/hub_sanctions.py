@@ -4,11 +4,13 @@ Which payments must be stopped follows from what this module did, never from wha
 """
 
 import asyncio
+import math
 import random
 import time
 from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
 from itertools import count
 from typing import Any, Final
 
@@ -18,18 +20,32 @@ from localnet.hub_messages import Customer, Order, format_amount, generate_custo
 from localnet.hub_pending import LARGE_MINOR, poll_wallets
 from localnet.hub_traffic import AMOUNT_MINOR_MAX, HubTraffic
 from localnet.production_instances import RedundantBank
+from tallystick.deploy.sandbox.certify.officers import REASON, Officers, is_hit_on
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import NotAccepted
+from tallystick.wallet.history.screening_hits import ScreeningHit
 
 PATIENCE_S: Final = 20.0
 """How long the officers wait for the message of a clean credit before they release it."""
+EXPIRY_S: Final = 20.0
+"""How long a payment can wait if the officers are to decide its hit too late."""
+LATE_S: Final = EXPIRY_S + 5.0
 
-_REASON: Final = "Checked against the documents."
 _LOST_FREEZE: Final = "Customer frozen at"
 _COUNT_STALE_LISTS: Final = (
     "SELECT count(*) FROM screening_lists WHERE ended_ms IS NULL AND checked_ms = 0"
 )
+
+
+@dataclass(frozen=True, slots=True)
+class LateHit:
+    """A party whose hit stays open until the payments to them have failed."""
+
+    party: Customer
+    orders: list[Order]
+    is_namesake: bool
+    due_s: float
 
 
 @dataclass(slots=True)
@@ -45,6 +61,7 @@ class Sanctions:
     _amounts: Iterator[int] = field(default_factory=lambda: count(AMOUNT_MINOR_MAX + 1))
     """Each stopped payment has its own amount, by which the audit recognizes its block."""
     _queued_minor: int = 0
+    _late_hits: list[LateHit] = field(default_factory=list)
     _first_seen_s: dict[str, float] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -61,6 +78,25 @@ class Sanctions:
                 self._send_stopped(self._generate_order(party, is_outgoing))
             if is_instant:
                 self._send_stopped(self._generate_order(party, self.rng.random() < 0.5, ACCEPTED))
+
+    def cause_late_hits(self) -> None:
+        """Pay to and from a listed party and a namesake, whose hits the officers decide late."""
+        records = self.traffic.records
+        deadline = datetime.now(UTC) + timedelta(seconds=EXPIRY_S)
+        for is_namesake in False, True:
+            party = replace(self._generate_party(False), name=self.bank.listed_name)
+            orders = [
+                replace(self._generate_order(party, True), deadline=deadline),
+                self._generate_order(party, True, ACCEPTED),
+                self._generate_order(party, False),
+            ]
+            self._late_hits.append(LateHit(party, orders, is_namesake, time.monotonic() + LATE_S))
+            for order in orders:
+                if is_namesake:
+                    records.cleared_s[order.uetr] = math.inf
+                    self.traffic.send_payments([order])
+                else:
+                    self._send_stopped(order)
 
     def restrict_pending_parties(self) -> None:
         """List a creditor and freeze a debtor while each has a queued and an unapproved payment."""
@@ -138,28 +174,47 @@ class Sanctions:
             self.traffic.records.issued_minor[self.bank.bic] += missing_minor
 
     def review_hits(self) -> bool:
-        """Clear the hits on lost freezes and clean credits, and confirm the others. Return whether
-        all stopped payments have a final status.
+        """Decide the hits that are due, and release the funds of namesakes. Return whether each
+        payment with a hit is blocked or has a final status.
         """
-        stopped = [*self.traffic.records.stopped]
-        clean = {order.uetr for order in {*self.traffic.sent_s}.difference(stopped)}
+        records = self.traffic.records
+        namesakes = [order for late in self._late_hits if late.is_namesake for order in late.orders]
 
-        async def review(officer: str) -> None:
-            async with self._connect(officer) as wallet:
-                for hit in await wallet.books.hits.listed():
-                    seen_s = self._first_seen_s.setdefault(hit.id, time.monotonic())
-                    is_overdue = time.monotonic() > seen_s + PATIENCE_S
-                    name = hit.screened_name or ""
-                    is_clean = name.removeprefix("Payment ") in clean
-                    with suppress(NotAccepted):  # the hit has changed, or the officer has signed
-                        if name.startswith(_LOST_FREEZE) or (is_clean and is_overdue):
-                            await wallet.books.hits.clear(hit, _REASON)
-                        elif not is_clean:
-                            await wallet.books.hits.confirm(hit, _REASON)
+        async def review() -> None:
+            async with self._connect("olga") as olga, self._connect("omar") as omar:
+                officers = Officers([olga, omar])
+                for hit in await officers.list_open_hits():
+                    with suppress(NotAccepted):  # the hit has changed
+                        await self._review_hit(officers, hit)
+                released_minor = {
+                    order.amount_minor
+                    for order in namesakes
+                    if order.debtor.bic == self.bank.bic
+                    and records.cleared_s[order.uetr] < math.inf
+                }
+                if released_minor:
+                    await officers.lift_blocks(self.bank.settlement_account, "EUR", released_minor)
 
-        for officer in "olga", "omar":
-            asyncio.run(review(officer))
-        return not self.traffic.list_unfinished(stopped)
+        asyncio.run(review())
+        return not self.traffic.list_unfinished([*records.stopped, *namesakes])
+
+    async def _review_hit(self, officers: Officers, hit: ScreeningHit) -> None:
+        """Clear the hits on lost freezes, clean credits and namesakes, and confirm the others."""
+        records, name, now_s = self.traffic.records, hit.screened_name or "", time.monotonic()
+        clean = {order.uetr for order in {*self.traffic.sent_s} - records.stopped}
+        late = next((late for late in self._late_hits if is_hit_on(hit, late.party.iban)), None)
+        if late and now_s < late.due_s:
+            return
+        if late and late.is_namesake:
+            for order in late.orders:  # a restore reopens the hit
+                records.cleared_s[order.uetr] = min(now_s, records.cleared_s[order.uetr])
+            await officers.clear_hit(hit)
+        elif name.startswith(_LOST_FREEZE):
+            await officers.clear_hit(hit)
+        elif name.removeprefix("Payment ") not in clean:
+            await officers.confirm_hit(hit)
+        elif now_s > self._first_seen_s.setdefault(hit.id, now_s) + PATIENCE_S:
+            await officers.clear_hit(hit)
 
     def _has_stale_lists(self) -> bool:
         primary = self.traffic.network.cluster.find_primary_server()
@@ -173,7 +228,7 @@ class Sanctions:
             async with self._connect(officer) as wallet:
                 for hit in await wallet.books.hits.listed(decided=decision == "confirm"):
                     if hit.screened_name == party.name:
-                        await getattr(wallet.books.hits, decision)(hit, _REASON)
+                        await getattr(wallet.books.hits, decision)(hit, REASON)
                         return True
             return False
 
@@ -206,7 +261,8 @@ class Sanctions:
         self._run("import", "opensanctions", "own.csv", "--name=own")
 
     def freeze(self, party: Customer) -> bool:
-        return bool(self._run("freeze", party.iban, f"--reason={_REASON}")["in_force"])
+        self.traffic.records.frozen.add(party)
+        return bool(self._run("freeze", party.iban, f"--reason={REASON}")["in_force"])
 
     def _run(self, *args: str) -> dict[str, Any]:
         options = f"--bank={self.bank.name}", "--config=fraud/fraud.toml"

@@ -42,12 +42,15 @@ REQUESTS_MAX: Final = 32
 RESENDS_MAX: Final = 16
 """Concurrent requests while a hub resends."""
 AUDIT_INTERVAL_S: Final = 4.0
+OPENING_MINOR: Final = int(Decimal(OPENING_BALANCE) * 100)
 
 _PAYMENTS: Final = """
     SELECT id, payer, payee, amount_minor FROM v1_payments
-    WHERE status = 'SETTLED' AND payer IN (?1, ?2) AND payee IN (?1, ?2) AND payer <> payee
+    WHERE status = 'SETTLED' AND payer <> payee
 """
-_BALANCE: Final = "SELECT balance_minor FROM v1_balances WHERE asset = 'EUR' AND account = '{}'"
+_BALANCE: Final = """
+    SELECT coalesce(sum(balance_minor), 0) FROM v1_balances WHERE asset = 'EUR' AND account = '{}'
+"""
 
 
 class Submission(NamedTuple):
@@ -58,6 +61,16 @@ class Submission(NamedTuple):
     """The message type under which `HubRecords.list_finished` lists its orders."""
     orders: Sequence[Order]
     sent_s: float
+
+
+class LedgerState(NamedTuple):
+    """What the audit reads from the ledger."""
+
+    payments: list[tuple[Transfer, str]]
+    """Each settled payment, with the account that received it."""
+    balances_minor: dict[str, int]
+    """By account."""
+    blocked_minor: list[int]
 
 
 class HubTraffic:
@@ -81,11 +94,16 @@ class HubTraffic:
         self._returned: set[str] = set()
         self._pool = ThreadPoolExecutor(4 * REQUESTS_MAX)
         self._tasks: list[Future[object]] = []
+        self._mix: Sequence[str] = ()
+        self._loops: list[Callable[[], None]] = [hub.consume_outbox for hub in self.hubs.values()]
+        self._accounts = {bank.settlement_account: bank for bank in network.banks}
+        """The ledger accounts that the hubs' payments reach."""
 
     def start(self, per_s: float, mix: Sequence[str] = MIX) -> None:
         """Start both hubs. Each makes `per_s` submissions a second."""
-        for hub in self.hubs.values():
-            self._spawn(hub.consume_outbox)
+        self._mix = mix
+        for loop in self._loops:
+            self._spawn(loop)
         self._spawn(partial(self._send_steadily, per_s, mix, random.Random(self._rng.random())))
 
     def close(self) -> None:
@@ -109,7 +127,7 @@ class HubTraffic:
                 self.send_payments([self.generate_order(payer, self._rng, text)])
 
     def count_instant_statuses(self) -> Counter[str]:
-        """Count the instant payments by the final status that the payer's hub has."""
+        """Count the instant payments by each status other than PDNG that the payer's hub has."""
         uetrs = {order.uetr for order in [*self.sent_s] if order.acceptance_time}
         events = (event for event in [*self.records.events] if event.kind == "pacs.002")
         statuses = {(e.uetr, e.code) for e in events if e.uetr in uetrs and e.code[:4] != "PDNG"}
@@ -117,11 +135,13 @@ class HubTraffic:
 
     def has_sent_every_kind(self) -> bool:
         sent = {(order.debtor.bic, order.text) for order in [*self.sent_s]}
-        has_sent = all((bic, kind) in sent for bic in self.hubs for kind in MIX)
+        has_sent = all((bic, kind) in sent for bic in self.hubs for kind in self._mix)
         return has_sent and "ACSC" in self.count_instant_statuses()
 
     def list_unfinished(self, orders: Sequence[Order]) -> list[Order]:
-        finished = self.copy_records().list_finished()
+        """Return the orders that have no final status, and are not blocked as they should be."""
+        records = self.copy_records()
+        finished = records.list_finished() | records.list_blocked()
         return [order for order in orders if (order.message_type[:8], order.uetr) not in finished]
 
     def resend(self, bic: str, since_s: float) -> None:
@@ -160,8 +180,9 @@ class HubTraffic:
         while True:
             time.sleep(AUDIT_INTERVAL_S)  # the period in which nothing may change
             review()
-            is_idle = self.count_tasks() == len(self.hubs)
-            problems = self._audit()
+            is_idle = self.count_tasks() == len(self._loops)
+            self._request_missing_statuses()
+            problems = self._audit(self._read_ledger())
             if not is_idle:
                 problems.append("unanswered requests: the hubs still resend")
             if (state := (len(self.records.events), len(problems))) != previous:
@@ -194,35 +215,50 @@ class HubTraffic:
             blocks = wallet.controls(bank.settlement_account).restrictions
         return [block.amount_minor for block in blocks if block.asset == asset]
 
-    def _audit(self) -> list[str]:
-        """Read the payments from the books of bank-a, and the balances from the nodes and from the
-        books of the redundant bank.
-        """
+    def _request_missing_statuses(self) -> None:
         for orders in list(self.unconfirmed):
             if self.hubs[orders[0].debtor.bic].request_status(orders[0].uetr):
                 self.unconfirmed.remove(orders)
                 self.records.orders += orders
-        banks, bank_b = self.network.banks, self.network.bank_b
         for uetr, statuses in self.copy_records().group_offer_statuses().items():
             if not statuses and uetr in self.lost_offers:
                 self.lost_offers.remove(uetr)
                 request = hub_messages.render_offer_status_request(self._payments[uetr])
-                self.hubs[bank_b.bic].submit(request)
-        bics = {bank.settlement_account: bank.bic for bank in banks}
+                self.hubs[self.network.bank_b.bic].submit(request)
+
+    def _read_ledger(self) -> LedgerState:
+        """Read the payments from the books of bank-a, and the rest from the nodes."""
+        bics = {account: bank.bic for account, bank in self._accounts.items()}
         path = self.network.bank_a.books_config.with_name("books.sqlite")
         with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True, timeout=TIMEOUT_S)) as books:
-            rows = books.execute(_PAYMENTS, list(bics)).fetchall()
-        ledger = []
+            rows = books.execute(_PAYMENTS).fetchall()
+        payments = []
         for id_, payer, payee, amount_minor in rows:
-            kind, uetr, _ = parse_uetr_id(bytes.fromhex(id_)) or ("", id_, 0)
-            ledger.append(Transfer(kind, uetr, bics[payer], bics[payee], amount_minor))
-        balances = {bank.bic: [bank.fetch_balance_minor()] for bank in banks}
+            if payer in bics and payee in bics:
+                kind, uetr, _ = parse_uetr_id(bytes.fromhex(id_)) or ("", id_, 0)
+                payments.append(
+                    (Transfer(kind, uetr, bics[payer], bics[payee], amount_minor), payee)
+                )
+        balances_minor = {
+            account: bank.fetch_balance_minor(account=account)
+            for account, bank in self._accounts.items()
+        }
+        return LedgerState(payments, balances_minor, self.list_blocked_amounts("EUR"))
+
+    def _audit(self, ledger: LedgerState) -> list[str]:
+        """Compare the hubs' messages, and the books of the redundant bank, with the ledger."""
+        balances = {}
+        for bank in self.network.banks:
+            accounts = [account for account, owner in self._accounts.items() if owner is bank]
+            balances[bank.bic] = [sum(ledger.balances_minor[account] for account in accounts)]
+            if bank is self.network.bank_b:
+                balances[bank.bic].append(sum(map(self._read_indexed_minor, accounts)))
+        transfers = [transfer for transfer, _ in ledger.payments]
+        return audit(self.copy_records(), transfers, balances, OPENING_MINOR, ledger.blocked_minor)
+
+    def _read_indexed_minor(self, account: str) -> int:
         primary = self.network.cluster.find_primary_server()
-        indexed_minor = primary.execute_sql(_BALANCE.format(bank_b.settlement_account), "books")
-        balances[bank_b.bic].append(int(indexed_minor))
-        blocked_minor = self.list_blocked_amounts("EUR")
-        opening_minor = int(Decimal(OPENING_BALANCE) * 100)
-        return audit(self.copy_records(), ledger, balances, opening_minor, blocked_minor)
+        return int(primary.execute_sql(_BALANCE.format(account), "books"))
 
     def _send_steadily(self, per_s: float, mix: Sequence[str], rng: random.Random) -> None:
         for kind in cycle(rng.sample(mix, len(mix))):
@@ -252,7 +288,7 @@ class HubTraffic:
             self.sent_s |= dict.fromkeys(orders, time.monotonic())
             kind = first.message_type[:8]
             self._submissions.append(Submission(text, kind, orders, time.monotonic()))
-        is_confirmed = self.hubs[first.debtor.bic].submit(text, resends, port)
+        is_confirmed = self._deliver(orders, text, resends, port)
         with self._lock:
             if is_confirmed:
                 self.records.orders += orders
@@ -260,6 +296,10 @@ class HubTraffic:
                 self.unconfirmed.append(orders)
         if first.text == "recall":
             self.recall(first, False)
+
+    def _deliver(self, orders: Sequence[Order], text: str, resends: bool, port: int) -> bool:
+        """Send new orders, and return whether a gateway has stored them or eventually will."""
+        return self.hubs[orders[0].debtor.bic].submit(text, resends, port)
 
     def recall(self, order: Order, is_early: bool, delay_s: float = 0.0) -> None:
         time.sleep(delay_s)
@@ -279,9 +319,7 @@ class HubTraffic:
                 return
             if event.kind == "camt.056" or (event.kind, order.text) == (PAYMENT, "return"):
                 self._returned.add(event.uetr)
-                order = replace(order, debtor=order.creditor, creditor=order.debtor)
-                order = replace(order, message_type=hub_messages.RETURN, text="")
-                self._spawn(partial(self._submit, [order], False, True))
+                self._spawn(partial(self._submit, [reverse_order(order)], False, True))
 
     def _handle_offer(self, event: Event, order: Order) -> Event:
         """Answer an offer. Return it, or its status, under a kind that no other message has."""
@@ -315,9 +353,20 @@ class HubTraffic:
                 self._tasks.append(self._pool.submit(task))
 
 
+def reverse_order(order: Order) -> Order:
+    """Return the order that returns a payment."""
+    order = replace(order, debtor=order.creditor, creditor=order.debtor)
+    return replace(order, message_type=hub_messages.RETURN, text="")
+
+
 @contextmanager
 def run_hubs(
-    folder: Path, seed: int, is_confidential: bool, validity_s: int, python: str = sys.executable
+    folder: Path,
+    seed: int,
+    is_confidential: bool,
+    validity_s: int,
+    python: str = sys.executable,
+    traffic_class: type[HubTraffic] = HubTraffic,
 ) -> Iterator[HubTraffic]:
     """Run a production network with a redundant bank, and yield its hubs, which are not started."""
     # With `keep`, each process has its own session. Linux shares the CPU between sessions, so the
@@ -337,4 +386,4 @@ def run_hubs(
         network.start_banks({"deliver_to": "https"})
         if network.fallbacks:
             raise ScriptError("; ".join(network.fallbacks))
-        yield stack.enter_context(closing(HubTraffic(network, seed)))
+        yield stack.enter_context(closing(traffic_class(network, seed)))

@@ -326,9 +326,12 @@ class ProductionBank:
         signer = LocalSigner.generate()
         options = "--key", signer.key.hex(), "--tier", "1", "--as", "account-opener"
         account: str = self.query("account", "open", *options)["opened"]
+        self.add_payee(name, account, iban)
+        return account, signer
+
+    def add_payee(self, name: str, account: str, iban: str) -> None:
         self.wait_for_books()
         self.run("payees", "add", name, account, f"--iban={iban}", "--additional", "--as=payees")
-        return account, signer
 
     def wait_for_books(self) -> None:
         """Wait until the books service has indexed every block that the bank's node has now."""

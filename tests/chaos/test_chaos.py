@@ -6,6 +6,7 @@ import random
 import pytest
 
 import chaos
+from localnet.hub_customers import CustomerTraffic
 from localnet.hub_traffic import run_hubs
 
 pytestmark = [pytest.mark.allow_lag, pytest.mark.real_timeouts]
@@ -30,7 +31,9 @@ VALIDITY_S = 86_400
 )
 def test_no_fault_doubles_loses_or_declines_a_payment(tmp_path, faults, file_sizes):
     is_confidential = os.environ.get("TALLYSTICK_TEST_FORM") == "confidential"
-    with run_hubs(tmp_path, SEED, is_confidential, VALIDITY_S) as traffic:
+    with run_hubs(
+        tmp_path, SEED, is_confidential, VALIDITY_S, traffic_class=CustomerTraffic
+    ) as traffic:
         primary = traffic.network.cluster.find_primary_server()
         assert (
             '"synchronous_mode_strict": true' in (primary.data / "patroni.dynamic.json").read_text()
@@ -49,6 +52,8 @@ def test_no_fault_doubles_loses_or_declines_a_payment(tmp_path, faults, file_siz
     assert campaign.fault_counts == dict.fromkeys(campaign.faults, 1)
     assert len({(order.debtor.bic, order.message_type) for order in traffic.records.orders}) == 4
     assert traffic.records.recalls
+    assert traffic.records.list_blocked()
+    assert len({event.bic for event in traffic.records.events if "credited/" in event.id}) == 2
     stopped_kinds = {(order.debtor.bic, order.currency) for order in traffic.records.stopped}
     assert len(stopped_kinds) == (3 if "restore" in faults else 2)  # accidents also queue USD
     assert traffic.hubs[traffic.network.bank_b.bic].failure_times_s

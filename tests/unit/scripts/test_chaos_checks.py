@@ -23,6 +23,7 @@ EVENTS = {
     *(DELIVERY, DEBIT, CREDIT, REJECTION, CANCELLATION),
 }
 INCOMING_HIT = {"stopped": {PAID}, "screening_bic": "B"}
+OUTGOING_HIT = {"stopped": {replace(PAID, uetr="recalled")}, "screening_bic": "A"}
 LOST = {"forgotten": {"paid", "recalled"}, "overdue": {"paid", "recalled"}}
 
 
@@ -50,6 +51,8 @@ def test_correct_run_has_no_findings():
     assert list_findings() == set()
     assert list_findings(**INCOMING_HIT, without=[DELIVERY], blocked=[30]) == set()
     assert list_findings(**LOST, **change(REJECTION, code="RJCT AB03")) == set()
+    assert list_findings(**OUTGOING_HIT, **change(REJECTION, code="BLCK")) == set()
+    assert list_findings(added=[REJECTION._replace(id="out/9", code="BLCK")]) == set()
 
 
 @pytest.mark.parametrize(
@@ -60,6 +63,15 @@ def test_correct_run_has_no_findings():
         ("not blocked", INCOMING_HIT),
         ("blocked without a cause", {"blocked": [30]}),
         ("blocked without a cause", {**INCOMING_HIT, "blocked": [30, 30]}),
+        ("no final statuses in the outbox", change(REJECTION, code="BLCK")),
+        ("status contradicts the ledger", {"added": [STATUS._replace(code="BLCK")]}),
+        ("block disclosed", {"added": [REJECTION._replace(code="BLCK MS03")]}),
+        ("block disclosed", {"added": [REJECTION._replace(code="BLCK", bic="B")]}),
+        (
+            "released before its hit was cleared",
+            {"screening_bic": "A", "cleared_s": {"recalled": 1}},
+        ),
+        ("released before its hit was cleared", {"screening_bic": "B", "cleared_s": {"paid": 1}}),
         ("paid 2 times", {"ledger": [TRANSFER, TRANSFER]}),
         ("paid without an order", {"ledger": [TRANSFER._replace(amount_minor=31)]}),
         ("no final statuses in the outbox", {"without": [STATUS]}),
