@@ -205,7 +205,7 @@ async def test_each_payment_of_a_faulty_batch_gets_a_status_that_survives_a_rest
     async with run_gateway(new_gateway_dir(), safe_refunds=True) as hub:
         assert await hub.answers(wrong, card) == ["RJCT AC01", "RJCT FF01"]
         cover = payment_on(str(uuid.uuid4()), 0).replace("INDA", "COVE")
-        assert await hub.answers(cover.replace(">FR14", ">FR15")) == [""]
+        assert await hub.answers(cover.replace(">FR14", ">FR15")) == ["AG03"]
         assert "<RjctgPtyRsn>AG03<" in hub.responses[0]
     assert await fetch_payee_balance(net) == before + 2_00
 
