@@ -79,6 +79,7 @@ nav:
       - guides/web-interface.md
       - guides/sanctions-screening.md
       - guides/review-held-payments.md
+      - guides/customers.md
       - guides/investigate-cases.md
       - guides/aml-controls.md
       - guides/manage-liquidity.md

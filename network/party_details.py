@@ -1,7 +1,7 @@
-"""Parses a party's type, date of birth and country as users enter them.
+"""Parses a party's details, customer number and holding dates as users enter them.
 
-Sanctions screening uses them to tell a customer from a listed namesake. A wrong value could hide a
-true match, so nothing ambiguous is guessed.
+A wrong value could hide a true sanctions match or join two customers, so nothing ambiguous is
+guessed.
 """
 
 import re
@@ -16,6 +16,8 @@ from tallystick.network.month_names import MONTH_NUMBERS
 PERSON: Final = "person"
 ORGANIZATION: Final = "organization"
 BIRTH_YEARS: Final = range(1900, 2100)
+CUSTOMER_NUMBER_MAX: Final = 35
+"""Maximum length of a customer number, in characters, as in ISO 20022."""
 
 _TYPES: Final = {
     **dict.fromkeys((PERSON, "individual", "natural person"), PERSON),
@@ -33,6 +35,11 @@ _DAY_BEFORE_NAME: Final = re.compile(rf"{_DAY}(?: de |[-/ ])?{_MONTH_NAME}(?: de
 _DAY_AFTER_NAME: Final = re.compile(rf"{_MONTH_NAME} {_DAY},? {_YEAR}")
 _SHORT_YEAR: Final = re.compile(r"\d\d?[-/. ]+\w+[-/. ]+\d\d")
 _MONTHS: Final = 12
+_PLACEHOLDER: Final = re.compile(
+    r"[0\W_]*|#?n[./]?[av]\.?|null|none|nan|unknown|\\n", re.IGNORECASE
+)
+"""What exports write for a missing value."""
+_TIME_OF_DAY: Final = re.compile(r"[ T]\d\d?:\d\d[\d:.]*(?: ?[AP]M|Z| ?[+-][\d:]+)?$")
 
 
 def parse_party_type(text: str) -> str:
@@ -43,14 +50,43 @@ def parse_party_type(text: str) -> str:
 
 
 def parse_birth_date(text: str) -> str:
-    """Return a date as `1961-03-02`, or a year as `1961`. Raise `ValueError` if it is neither.
+    """Return a date as `1961-03-02`, or a year as `1961`. Raise `ValueError` if it is neither."""
+    if re.fullmatch(r"\d{4}", text, re.ASCII) and int(text) in BIRTH_YEARS:
+        return text
+    if (day := _parse_date(text)) and day.year in BIRTH_YEARS:
+        return day.isoformat()
+    raise ValueError("must be a date such as 1961-03-02, or a year")
+
+
+def parse_holding_date(text: str) -> str:
+    """Return a date as `2024-03-31`, or "" for a placeholder. Raise `ValueError` otherwise."""
+    if _PLACEHOLDER.fullmatch(text):
+        return ""
+    if day := _parse_date(_TIME_OF_DAY.sub("", text)):
+        # Databases write 1900-01-01 or 9999-12-31 for "no date".
+        return day.isoformat() if day.year in BIRTH_YEARS[1:] else ""
+    raise ValueError("must be a date such as 2024-03-31")
+
+
+def parse_customer_number(text: str) -> str:
+    """Return a customer number, or "" for a placeholder. Raise `ValueError` if it is invalid."""
+    if _PLACEHOLDER.fullmatch(text):
+        return ""
+    number = re.sub(r"^(\d+)[.,]0$", r"\1", text)  # exported as a floating-point number
+    if re.search(r"[,;|&+\n]| / ", number):
+        raise ValueError("must be one number; write a row for each holder of a joint account")
+    if len(number) > CUSTOMER_NUMBER_MAX or not re.fullmatch(r"[\w ./:-]+", number):
+        raise ValueError(f"must be at most {CUSTOMER_NUMBER_MAX} letters, digits and separators")
+    return number
+
+
+def _parse_date(text: str) -> date | None:
+    """Return a date, or None if the text is none. Raise `ValueError` if it is ambiguous.
 
     A date with the year last is accepted if it names the month, if it has dots, which put the day
     first, or if only one order of day and month is possible.
     """
     year = month = day = 0
-    if re.fullmatch(r"\d{4}", text, re.ASCII) and int(text) in BIRTH_YEARS:
-        return text
     if parts := _YEAR_FIRST.fullmatch(text):
         year, month, day = map(int, parts.group(1, 3, 4))
     elif parts := _YEAR_LAST.fullmatch(text):
@@ -66,9 +102,8 @@ def parse_birth_date(text: str) -> str:
     elif _SHORT_YEAR.fullmatch(text):
         raise ValueError("has a year of two digits; write it as YYYY-MM-DD")
     with suppress(ValueError):
-        if year in BIRTH_YEARS:
-            return date(year, month, day).isoformat()
-    raise ValueError("must be a date such as 1961-03-02, or a year")
+        return date(year, month, day)
+    return None
 
 
 def parse_country(text: str) -> str:
@@ -84,3 +119,9 @@ DETAIL_PARSERS: Final[Mapping[str, Callable[[str], str]]] = {
     "country": parse_country,
 }
 """The parser of each optional field of a directory entry. None accepts an empty text."""
+HOLDER_PARSERS: Final[Mapping[str, Callable[[str], str]]] = {
+    "customer_number": parse_customer_number,
+    "held_from": parse_holding_date,
+    "held_until": parse_holding_date,
+}
+"""The parser of each field that says which of the bank's own customers holds an account."""

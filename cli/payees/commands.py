@@ -5,7 +5,8 @@ books service stores and validates the entries, and records who changed what and
 `wallet.payment_files.payee_directory` resolves the payees of a payment file.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Final, TypeVar
 
@@ -22,7 +23,13 @@ from tallystick.cli.wallet_support.output import (
 )
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.wallet.core.display_text import escape_controls, format_timestamp
-from tallystick.wallet.core.payee_file import PayeeFile, parse_payees
+from tallystick.wallet.core.payee_file import (
+    FILE_ROWS_MAX,
+    PayeeFile,
+    PayeeLine,
+    parse_payees,
+    split_into_batches,
+)
 from tallystick.wallet.core.payment_columns import LineError
 from tallystick.wallet.core.payment_table import FILE_BYTES_MAX
 from tallystick.wallet.errors import BadFile, NotFound
@@ -49,7 +56,7 @@ Replace = Annotated[
 Additional = Annotated[
     bool,
     typer.Option(
-        "--additional", help="Keep the other accounts of a payee who is already in the directory."
+        "--additional", help="Keep a payee's other accounts, and an account's other holders."
     ),
 ]
 
@@ -89,10 +96,7 @@ def list_(
     end_columns = ("until", "ended by") if ended else ()
     columns = [*_COLUMNS, *end_columns]
     rows = [_build_payee_row(entry, ended) for entry in entries]
-    details = [
-        ", ".join(filter(None, (entry.customer_type, entry.birth_date, entry.country)))
-        for entry in entries
-    ]
+    details = list(map(_describe_details, entries))
     if any(details):
         columns.append("details")
         rows = [[*row, detail] for row, detail in zip(rows, details, strict=True)]
@@ -128,6 +132,9 @@ def add(
     country: Annotated[
         str, typer.Option("--country", help="Nationality or country of registration, such as DE.")
     ] = "",
+    customer_number: Annotated[
+        str, typer.Option("--customer-number", help="Your bank's number for its own customer.")
+    ] = "",
     replace: Replace = False,
     additional: Additional = False,
     reader: Reader,
@@ -136,6 +143,7 @@ def add(
     """Add a payee to your bank's payee directory."""
     fields = {"name": payee, "account": account, "iban": iban, "bic": bic, "number": number}
     details = {"customer_type": customer_type, "birth_date": birth_date, "country": country}
+    details["customer_number"] = customer_number
     fields |= {field: text for field, text in details.items() if text}
 
     result = _call_payee_directory(
@@ -180,7 +188,8 @@ def import_(
         Path,
         typer.Argument(
             help="CSV, xlsx or ods file with the columns name, account, and either iban or bic and "
-            "number. Optional: customer_type, birth_date and country."
+            "number. Optional: customer_type, birth_date, country, customer_number, held_from and "
+            "held_until."
         ),
     ],
     *,
@@ -202,9 +211,9 @@ def import_(
     """Import payees from a file.
 
     If any line is invalid, nothing is imported. Importing the same file again creates no
-    duplicates.
+    duplicates. More than 10,000 rows are checked first, and then imported in batches.
     """
-    payees = parse_payees(read_size_limited_file(file, FILE_BYTES_MAX), encoding)
+    payees = parse_payees(read_size_limited_file(file, FILE_BYTES_MAX), encoding, FILE_ROWS_MAX)
     _exit_on_errors(file, payees.errors, json)
     for warning in payees.warnings:
         typer.secho(escape_controls(f"{file}: {warning}"), fg="yellow", err=True)
@@ -218,29 +227,47 @@ def import_(
         raise BadFile(
             f"{file}: there are no payees below the header row", hint="Nothing was changed."
         )
-    rows = [line.texts for line in payees.lines]
-
-    async def add_payees(directory: Payees) -> AddedPayees:
-        return await directory.add(rows, replace=replace, check=dry_run, additional=additional)
-
-    result = _call_payee_directory(reader, add_payees)
-    _exit_on_errors(file, _conflicts_to_line_errors(payees, result), json)
+    batches = split_into_batches(payees.lines)
+    passes = [True, False] if len(batches) > 1 and not dry_run else [dry_run]
+    for check in passes:
+        options = {"replace": replace, "check": check, "additional": additional}
+        result, errors = _call_payee_directory(
+            reader, partial(_import_batches, payees, batches, options)
+        )
+        _exit_on_errors(file, errors, json, added=0 if check else result.added)
     _show_added_payees(result, json, dry_run)
 
 
-def _conflicts_to_line_errors(payees: PayeeFile, result: AddedPayees) -> Sequence[LineError]:
-    return [
-        payees.make_error(payees.lines[conflict.place].line, conflict.field, conflict.sentence)
-        for conflict in result.wrong
-    ]
+async def _import_batches(
+    file: PayeeFile,
+    batches: Sequence[Sequence[PayeeLine]],
+    options: Mapping[str, bool],
+    directory: Payees,
+) -> tuple[AddedPayees, list[LineError]]:
+    """Return the totals of the batches up to the first with errors, and those errors."""
+    added = known = replaced = 0
+    errors: list[LineError] = []
+    for batch in batches:
+        result = await directory.add([line.texts for line in batch], **options)
+        added += result.added
+        known += result.known
+        replaced += result.replaced
+        errors += (
+            file.make_error(batch[conflict.place].line, conflict.field, conflict.sentence)
+            for conflict in result.wrong
+        )
+        if errors:
+            break
+    return AddedPayees(added, known, replaced), errors
 
 
-def _exit_on_errors(file: Path, errors: Sequence[LineError], json: bool) -> None:
+def _exit_on_errors(file: Path, errors: Sequence[LineError], json: bool, added: int = 0) -> None:
     if not errors:
         return
+    outcome = f"only {added} rows were imported" if added else "nothing was changed"
     if json:
         noun = "error" if len(errors) == 1 else "errors"
-        message = f"{file}: {len(errors)} {noun}; nothing was changed"
+        message = f"{file}: {len(errors)} {noun}; {outcome}"
         error_rows = [
             {"line": line_error.line, "column": line_error.column, "sentence": str(line_error)}
             for line_error in errors
@@ -251,7 +278,7 @@ def _exit_on_errors(file: Path, errors: Sequence[LineError], json: bool) -> None
         typer.secho(escape_controls(f"{file}: {error}"), fg="red", err=True)
     if len(errors) > SHOWN_MAX:
         typer.echo(f"… and {len(errors) - SHOWN_MAX} more; --json lists all", err=True)
-    typer.echo("Nothing was changed. Correct the lines.", err=True)
+    typer.echo(f"{outcome.capitalize()}. Correct the lines.", err=True)
     raise typer.Exit(EXIT_USAGE)
 
 
@@ -268,6 +295,13 @@ def _show_added_payees(result: AddedPayees, json: bool, dry_run: bool = False) -
             f"earlier entries {'that would be replaced' if dry_run else 'replaced'}: "
             f"{result.replaced}"
         )
+
+
+def _describe_details(payee: KnownPayee) -> str:
+    holder = {"customer": payee.customer_number, "from": payee.held_from, "until": payee.held_until}
+    labelled = (f"{label} {value}" for label, value in holder.items() if value)
+    details = payee.customer_type, payee.birth_date, payee.country, *labelled
+    return ", ".join(filter(None, details))
 
 
 def _build_payee_row(payee: KnownPayee, include_ended: bool) -> list[str]:

@@ -4,6 +4,8 @@ subject requests.
 
 import json
 import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from datetime import UTC, date, datetime
 from pathlib import Path
@@ -22,6 +24,7 @@ from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.cli.personal_data.report import (
     NOT_ERASABLE,
     ambiguous_person_message,
+    describe_names,
     format_subject_data,
     payment_to_json,
     subject_data_to_json,
@@ -31,6 +34,7 @@ from tallystick.common.clock import unix_ms
 from tallystick.services.books.people import erasure, person_separation
 from tallystick.services.books.people.certified_erasure import (
     ErasureForbidden,
+    ErasureResult,
     erase_and_certify,
     log_access,
 )
@@ -38,6 +42,11 @@ from tallystick.services.books.people.erasure import (
     SubjectData,
     fetch_all_payments,
     load_subject_data,
+)
+from tallystick.services.books.people.person_scope import (
+    NameChoice,
+    NameChoiceRequired,
+    find_people,
 )
 from tallystick.services.books.people.person_separation import separate_corrected_people
 from tallystick.services.database.read_snapshot import Books
@@ -52,20 +61,32 @@ people_app = top_level_group("personal-data")
 Person = Annotated[
     str,
     typer.Argument(
-        help="A name, an IBAN, a ledger account, an account number (BIC/number), or user:SUBJECT."
+        help="A name, a customer number, an IBAN, a ledger account, an account number "
+        "(BIC/number), or user:SUBJECT."
     ),
+]
+Names = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--name", help="If the accounts have several names, one that is this person's. Repeatable."
+    ),
+]
+AllNames = Annotated[
+    bool, typer.Option("--all-names", help="Confirm that all these names are this person's.")
 ]
 
 
 @people_app.command("show")
-def show(person: Person, config: BooksConfigFile, as_json: Json = False) -> None:
+def show(
+    person: Person, config: BooksConfigFile, as_json: Json = False, names: Names = None
+) -> None:
     """Show all data stored about a person, and when it may be erased."""
 
     async def show_person(books: Books, settings: "BooksConfig") -> None:
-        data = await load_subject_data(books, KINDS, await _find_person(books, person))
-        await log_access(books, "view", data.subject.ids[0])
+        data = await _load_person(books, person, NameChoice(names or (), is_all=True), "view")
         today = datetime.now(UTC).date()
         document = subject_data_to_json(data, settings.keep_years, today)
+        document["names"] = list(data.names)
         print_result(as_json, document, *format_subject_data(data, settings.keep_years, today))
 
     run_with_books(config, show_person)
@@ -77,6 +98,8 @@ def export(
     config: BooksConfigFile,
     output: Annotated[Path, typer.Option("--output", "-o", help="Output file.")],
     as_json: Json = False,
+    names: Names = None,
+    all_names: AllNames = False,
 ) -> None:
     """Export all data stored about a person, including their payments, to a file that you can give
     them (GDPR articles 15 and 20).
@@ -84,16 +107,19 @@ def export(
 
     async def export_person(books: Books, settings: "BooksConfig") -> None:
         check_writable(output, private=True)
-        data = await load_subject_data(books, KINDS, await _find_person(books, person))
-        await log_access(books, "export", data.subject.ids[0])
+        data = await _load_person(books, person, NameChoice(names or (), all_names), "export")
         # A legal hold would tell the person that they, or a counterparty, are under investigation.
         disclosed_data = replace(data, hold=None, protected_count=0)
         document = subject_data_to_json(
             disclosed_data, settings.keep_years, datetime.now(UTC).date()
         )
         for account in document["accounts"]:
-            payments = await fetch_all_payments(books, bytes.fromhex(account["account"]))
-            account["payments"] = [payment_to_json(payment) for payment in payments]
+            account_id = bytes.fromhex(account["account"])
+            account["payments"] = [
+                payment_to_json(payment)
+                for payment in await fetch_all_payments(books, account_id)
+                if data.shared.is_own_payment(account_id, payment.time_ms)
+            ]
         content = json.dumps(document, indent=2, ensure_ascii=False).encode() + b"\n"
         write_output(output, content, private=True)
         hold_reason = None if data.hold is None else data.hold[0]
@@ -145,6 +171,8 @@ def erase(
     ] = False,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     as_json: Json = False,
+    names: Names = None,
+    all_names: AllNames = False,
 ) -> None:
     """Erase a person's data by destroying their encryption keys. The data becomes unreadable in the
     books database and all its backups.
@@ -159,17 +187,12 @@ def erase(
         )
 
     async def erase_or_hold(books: Books, settings: "BooksConfig") -> None:
-        person_id = await _find_person(books, person)
         if certificate is None:
-            books.keys.set_legal_hold(person_id, hold, unix_ms())
-            message = (
-                f"this person may not be erased: {hold}"
-                if hold
-                else "the legal hold has been lifted"
-            )
-            print_result(as_json, {"legal_hold": hold or None}, message)
+            await _set_legal_hold(books, person, hold, as_json)
             return
-        await _erase_person(books, settings, person_id, certificate, request, yes, as_json)
+        target = await _find_person(books, person), NameChoice(names or (), all_names)
+        with _explain_name_choice():
+            await _erase_person(books, settings, *target, certificate, request, yes, as_json)
 
     run_with_books(config, erase_or_hold)
 
@@ -192,7 +215,9 @@ def separate(
     """
 
     async def separate_person(books: Books, _: "BooksConfig") -> None:
-        person_ids = {await _find_person(books, identifier) for identifier in identifiers}
+        person_ids = {
+            await _find_person(books, identifier, as_account=True) for identifier in identifiers
+        }
         linked_person_ids, all_identifiers = books.keys.get_ids_and_identifiers(min(person_ids))
         unique_identifiers = {text for text in all_identifiers if not text.startswith(NAME)}
         matches_per_argument = [
@@ -263,10 +288,38 @@ def _list_linked_identifiers(books: Books, identifier: str) -> list[str]:
     return list(identifiers)
 
 
+async def _load_person(books: Books, text: str, choice: NameChoice, action: str) -> SubjectData:
+    """Log the access to a person's data, and return that data."""
+    person = await _find_person(books, text)
+    await log_access(books, action, books.keys.get_ids_and_identifiers(person)[0][0])
+    with _explain_name_choice():
+        return await load_subject_data(books, KINDS, person, choice)
+
+
+@contextmanager
+def _explain_name_choice() -> Iterator[None]:
+    try:
+        yield
+    except NameChoiceRequired as error:
+        remedy = "pass --name for each of these names that is this person's, or --all-names"
+        raise CommandError("AMBIGUOUS", describe_names(error.names), remedy) from None
+
+
+async def _set_legal_hold(books: Books, text: str, reason: str, as_json: bool) -> None:
+    """Place a hold, or lift it if `reason` is empty. An account may have a hold of its own."""
+    person = await _find_person(books, text, as_account=True)
+    books.keys.set_legal_hold(person, reason, unix_ms())
+    message = (
+        f"this person may not be erased: {reason}" if reason else "the legal hold has been lifted"
+    )
+    print_result(as_json, {"legal_hold": reason or None}, message)
+
+
 async def _erase_person(
     books: Books,
     settings: "BooksConfig",
     person: PersonId,
+    choice: NameChoice,
     file: Path,
     request_reference: str,
     skip_confirmation: bool,
@@ -281,7 +334,7 @@ async def _erase_person(
 
     try:
         result = await erase_and_certify(
-            books, settings, KINDS, person, file, request_reference, confirm
+            books, settings, KINDS, person, file, request_reference, confirm, choice
         )
     except ErasureForbidden as error:
         messages = (f"this person may not be erased: {obstacle}" for obstacle in error.obstacles)
@@ -290,17 +343,21 @@ async def _erase_person(
         raise CommandError(
             "ERASURE_INCOMPLETE", str(error), f"the erasure certificate was written to {file}"
         ) from None
-    _print_erasure_result(file, result.key_count, result.deleted_records, result.namesakes, as_json)
+    _print_erasure_result(file, result, as_json)
 
 
-def _print_erasure_result(
-    file: Path, key_count: int, deleted_records: dict[str, int], namesakes: list[str], as_json: bool
-) -> None:
+def _print_erasure_result(file: Path, result: ErasureResult, as_json: bool) -> None:
+    key_count, deleted_records, namesakes, shared_accounts = result
+    not_reached = [
+        f"{mark}, which others have used: its joint records, and its records in earlier backups"
+        for mark in shared_accounts
+    ]
+    not_reached += NOT_ERASABLE
     document: dict[str, object] = {
         "certificate": str(file),
         "records": deleted_records,
         "namesakes": namesakes,
-        "not_reached": list(NOT_ERASABLE),
+        "not_reached": not_reached,
     }
     key_noun = "key" if key_count == 1 else "keys"
     print_result(
@@ -315,19 +372,22 @@ def _print_erasure_result(
             for name in namesakes
         ),
         "not covered by this erasure:",
-        *(f"  {item}" for item in NOT_ERASABLE),
+        *(f"  {item}" for item in not_reached),
     )
 
 
-async def _find_person(books: Books, text: str) -> PersonId:
+async def _find_person(books: Books, text: str, *, as_account: bool = False) -> PersonId:
     """Return the one person who matches a search text, or raise `CommandError` if none or several
     do.
 
     People who were merged by mistake are first separated according to the payee directory.
+    With `as_account`, an account does not stand for its holder.
     """
     for person_id in books.keys.search_persons(text):
         await separate_corrected_people(books, KINDS, person_id)
     matches = books.keys.search_persons(text)
+    if not (as_account and len(matches) == 1):
+        matches = await books.database.read(find_people, books.keys, text)
     if not matches:
         raise CommandError(
             "NOT_FOUND",

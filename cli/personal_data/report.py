@@ -32,6 +32,7 @@ def subject_data_to_json(data: SubjectData, keep_years: int, today: date) -> dic
     last_activity_ms = data.last_activity_ms()
     return {
         "marks": list(data.subject.identifiers),
+        "shared_accounts": data.shared.identifiers,
         "accounts": [
             {
                 "account": account.account.hex(),
@@ -65,8 +66,10 @@ def subject_data_to_json(data: SubjectData, keep_years: int, today: date) -> dic
 
 def format_subject_data(data: SubjectData, keep_years: int, today: date) -> list[str]:
     """Return the data about a person as lines of text, showing the newest records of each kind."""
-    lines = ["found by:"]
+    lines = [describe_names(data.names)] if data.names else []
+    lines.append("found by:")
     lines += [f"  {identifier.replace(':', ' ', 1)}" for identifier in data.subject.identifiers]
+    lines += [f"  {mark.replace(':', ' ', 1)} (shared)" for mark in data.shared.identifiers]
     for account in data.accounts:
         balances = ", ".join(
             f"{format_money(balance.balance_minor, balance.asset.exponent)} {balance.asset.code}"
@@ -107,9 +110,16 @@ def ambiguous_person_message(matches: Sequence[Sequence[str]], text: str) -> str
     """Return the error message for a search that matches several people."""
     listing = "\n".join(f"  {', '.join(marks)}" for marks in matches[:RECORDS_SHOWN_MAX])
     return (
-        f"{len(matches)} people match {text!r}. Specify one by IBAN or account, or exactly as listed "
-        f"here if they have only a name:\n{listing}"
+        f"{len(matches)} people match {text!r}. Specify one by IBAN or account, or by the first "
+        f"identifier exactly as listed here:\n{listing}"
     )
+
+
+def describe_names(names: Sequence[str]) -> str:
+    """Return the names on a person's accounts, which may belong to different people."""
+    listing = "".join(f"\n  {name}" for name in names)
+    amount = "several names" if len(names) > 1 else "no other name"
+    return f"the records of these accounts have {amount}:{listing}"
 
 
 def format_timestamp(time_ms: int) -> str:

@@ -156,7 +156,9 @@ class MessageSource(Protocol):
         accounts: Sequence[bytes],
         now_ms: int,
     ) -> Sequence[LimitUse]:
-        """Return a customer's limits in each asset. The first of `people` that has any decides."""
+        """Return a customer's limits in each asset. The first of `people` that has any decides,
+        unless one is a customer number's id: the limits of all its accounts then apply.
+        """
         ...
 
     def search(

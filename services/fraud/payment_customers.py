@@ -1,8 +1,8 @@
 """Determines whom models and rules count on each side of a payment (`payment_record.Party`).
 
-The result depends only on the ledger up to the payment, and on what the gateway recorded before
-it. The live service, a restarted one and a backtest therefore agree. `late_messages` handles a
-message that the gateway records afterwards.
+The result depends only on the ledger up to the payment, and on what the gateway and the directory
+recorded before it. The live service, a restarted one and a backtest therefore agree.
+`late_messages` handles a message that the gateway records afterwards.
 """
 
 from collections import defaultdict
@@ -24,6 +24,7 @@ from tallystick.services.database.store.customer_payments import (
     load_customer_payments,
 )
 from tallystick.services.fraud.payment_record import CustomerKind, ObservedPayment, Party
+from tallystick.services.personal_data.holdings import CARRY_OVER_MS, HoldingGraph
 from tallystick.services.sql.batches import batched
 
 LATEST: Final = 2**63
@@ -45,6 +46,8 @@ class CustomerLookup:
         """Read what is needed for the payments with these ids, between these accounts."""
         self._rows = load_customer_payments(snapshot.connection, ids)
         customer_accounts = {row.account for row in self._rows.values() if row.account}
+        people = {row.person for row in self._rows.values() if row.person}
+        self._holdings = HoldingGraph(snapshot.connection, {*accounts, *customer_accounts, *people})
         self._links = _load_links(snapshot, {*accounts, *customer_accounts})
         query = _select_settlement_roles(snapshot.tables.controls.bank_roles)
         self._settlement_roles = defaultdict[int, list[tuple[int, bytes | None]]](list)
@@ -71,6 +74,10 @@ class CustomerLookup:
                 payer = _describe_counterparty(row, payment.payer)
                 if is_pooled_payee:
                     payee = self._describe_customer(row, payment.payee, position)
+        if self._holdings.by_account:
+            moment = position, payment.time_ms
+            payer = self._add_held_accounts(payer, payment.payer, payment.bank, *moment)
+            payee = self._add_held_accounts(payee, payment.payee, payment.payee_bank, *moment)
         if payer is None and payee is None:
             return payment
         return replace(payment, payer_party=payer, payee_party=payee)
@@ -105,6 +112,28 @@ class CustomerLookup:
             gateway_payment=row.key,
             limit_reason=row.limit_reason if row.limit_action == "hold" else None,
         )
+
+    def _add_held_accounts(
+        self, party: Party | None, account: bytes, bank: int, position: int, time_ms: int
+    ) -> Party | None:
+        """Return a party that is linked to all the accounts of its account's holders."""
+        graph, period_ms = self._holdings, (time_ms - CARRY_OVER_MS, time_ms)
+        own = party or Party(account, account)
+        own_keys = {own.key, *own.linked}
+        held = {
+            key
+            for customer in graph.list_holders(bank, [own.key], *period_ms)
+            for key in graph.list_accounts(customer, *period_ms)
+            if not self._is_settlement_account(key, bank, position)
+        }
+        if not own.is_customer or held <= own_keys:
+            return party
+
+        def rank_key(key: bytes) -> tuple[int, bytes]:
+            """Put a joint account first, so that its payments in flight count for each holder."""
+            return -len(graph.list_holders(bank, [key], *period_ms)), key
+
+        return replace(own, linked=tuple(sorted(own_keys | held, key=rank_key)))
 
     def _list_linked_accounts(self, account: bytes, position: int) -> tuple[bytes, ...]:
         links = self._links.get(account, ())

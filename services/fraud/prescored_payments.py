@@ -30,6 +30,8 @@ class _PayerInFlight:
     """The most recent `RECENT_PAYMENTS_MAX` payments."""
     history: PaymentHistory | None = None
     """The payer's history including these payments, or None if it must be rebuilt."""
+    linked: tuple[bytes, ...] = ()
+    """The keys from which `history` was copied. They differ between joint holders."""
 
 
 class InFlightPayments:
@@ -67,8 +69,9 @@ class InFlightPayments:
             in_flight.payments = live_payments
             in_flight.history = None
         if in_flight.payments:
-            if in_flight.history is None:
-                linked = payment.payer_party.linked if payment.payer_party else ()
+            linked = payment.payer_party.linked if payment.payer_party else ()
+            if in_flight.history is None or in_flight.linked != linked:
+                in_flight.linked = linked
                 in_flight.history = self.history.copy_history(payment.payer, payment, linked)
                 for earlier_payment in in_flight.payments:
                     _record_as_settled(in_flight.history, earlier_payment)

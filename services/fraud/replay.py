@@ -34,6 +34,7 @@ from tallystick.services.fraud.score_recorder import (
 )
 from tallystick.services.fraud.scorer import PaymentScorer, ScoredPayment
 from tallystick.services.fraud.settings_log import SettingsLog
+from tallystick.services.personal_data.holdings import HOLDINGS
 
 ModelLoader = Callable[[bytes], TrainedTrees | None]
 """Maps a model digest to the trained model, or to None for the online model."""
@@ -99,9 +100,16 @@ async def replay_scores(
 class _InputChanges:
     """Tracks whose history has changed since it was scored, up to the replay's position."""
 
-    def __init__(self, late_positions: Collection[int] = (), has_unlink: bool = False) -> None:
+    def __init__(
+        self,
+        late_positions: Collection[int] = (),
+        has_unlink: bool = False,
+        has_holdings: bool = False,
+    ) -> None:
         self.recorded: Mapping[tuple[int, int], ScoreChecksum] = {}
         self._late_positions, self._has_unlink = late_positions, has_unlink
+        # An import can commit after a payment that it precedes, and an erasure deletes holdings.
+        self._has_holdings = has_holdings
         self._keys: set[bytes] = set()
         # An erasure also removes which counterparty and which ledger account a payment had.
         self._has_lost_counterparty = self._has_lost_account = False
@@ -114,6 +122,8 @@ class _InputChanges:
         for payment in payments:
             key = payment.position, payment.leg
             recorded = self.recorded.get(key)
+            if self._has_holdings and recorded and recorded.links != count_links(payment):
+                self._keys.add(payment.between_parties().payer)
             if payment.has_erased_party or payment.position in self._late_positions:
                 by_party = payment.between_parties()
                 self._keys |= {payment.payer, payment.payee, by_party.payer, by_party.payee}
@@ -153,7 +163,8 @@ def _load_input_changes(snapshot: ReadSnapshot) -> _InputChanges:
         select(func.count()).where(*is_unlink, payments.reason == 0)
     )
     late = select(LATE_MESSAGES.c.position).where(LATE_MESSAGES.c.is_monitored)
-    return _InputChanges(set(snapshot.connection.scalars(late)), bool(unlinks))
+    has_holdings = snapshot.connection.scalar(select(HOLDINGS.c.entry).limit(1)) is not None
+    return _InputChanges(set(snapshot.connection.scalars(late)), bool(unlinks), has_holdings)
 
 
 class _Rescorer:

@@ -5,6 +5,7 @@ Different spellings of the same identifier give the same text:
     account:HEX     a ledger account
     iban:DE89…      an IBAN
     number:BIC/N    an account number at a bank
+    customer:B/N    the customer number N in the directory of bank B
     name:…          a name, which several people may share
 """
 
@@ -18,6 +19,11 @@ from tallystick.network.wire.text_checks import plain
 
 NAME: Final = "name:"
 """Prefix of a name identifier, which several people may share."""
+NUMBER_ALIAS: Final = "name:#"
+"""Prefix of a customer number that is stored like a name: it finds people, and joins none."""
+CUSTOMER: Final = "customer:"
+RECORD: Final = "record:"
+"""Prefix of a single record that is erased with a person, although its account's key remains."""
 NUMBER_MARK: Final = "number:"
 ACCOUNT: Final = "account:"
 USER: Final = "user:"
@@ -47,6 +53,22 @@ def account_number_identifier(bic: str, number: str) -> str:
     """
     bank = _alphanumeric_upper(bic)
     return f"number:{bank.removesuffix(HEAD_OFFICE) if len(bank) == 11 else bank}/{_alphanumeric_upper(number)}"
+
+
+def customer_identifier(bank: int, number: str) -> str:
+    """Return the identifier of a customer in a bank's directory."""
+    return f"{CUSTOMER}{bank}/{normalize_customer_number(number)}"
+
+
+def customer_number_alias(number: str) -> str:
+    """Return the name under which a customer number is searched."""
+    return NUMBER_ALIAS + normalize_customer_number(number).casefold()
+
+
+def normalize_customer_number(number: str) -> str:
+    """Ignore case, spaces, and the leading zeros that a spreadsheet removes."""
+    compacted = "".join(fold_text(number).upper().split())
+    return compacted.lstrip("0") if compacted.isdecimal() else compacted
 
 
 def split_account(mark: str) -> tuple[str, str]:

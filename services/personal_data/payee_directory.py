@@ -8,7 +8,7 @@ identifiers. Access control is in `services.books.people.routes`, normalization 
 and uniqueness in `payee_conflicts`.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import astuple, dataclass
 from os import urandom
@@ -34,14 +34,23 @@ from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.personal_data.authors import resolve_pseudonyms
+from tallystick.services.personal_data.holdings import HOLDINGS
 from tallystick.services.personal_data.identifiers import (
     account_number_identifier,
     iban_identifier,
     ledger_account_identifier,
     name_identifier,
 )
-from tallystick.services.personal_data.payee_conflicts import PayeeConflict, plan_additions
+from tallystick.services.personal_data.payee_conflicts import (
+    ExistingPayees,
+    PayeeConflict,
+    plan_additions,
+)
 from tallystick.services.personal_data.payee_entry import Payee, bic_identifier
+from tallystick.services.personal_data.payee_subjects import (
+    iter_oversized_customers,
+    register_entries,
+)
 from tallystick.services.personal_data.tables import NUMBER, STORE, link_records, relink_record
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched
@@ -54,6 +63,11 @@ PAYEES_PER_REQUEST_MAX: Final = 10_000
 CONFLICTS_MAX: Final = 1_000
 """Maximum number of conflicts reported for one change."""
 LISTED_MAX: Final = 200
+ENTRIES_PER_ACCOUNT_MAX: Final = 20
+"""A ledger account with more entries is treated as pooled, and only a sample is decrypted."""
+_SAMPLE_ENTRIES: Final = 3
+_SEALED_FIELDS: Final = 8
+"""The number of `Payee`'s fields in the column `sealed`. The others are in `holder`."""
 
 PAYEES: Final = Table(
     "payees",
@@ -66,12 +80,15 @@ PAYEES: Final = Table(
     Column("added_ms", NUMBER, nullable=False),
     Column("ended_by", String(160)),
     Column("ended_ms", NUMBER),
+    Column("holder", LargeBinary),
 )
 """Directory entries.
 
 - `id`: 6 bytes of time and 10 random bytes, so that entries sort by age.
 - `owner`: the bank whose directory contains the entry.
 - `ended_ms`: NULL while the entry is current.
+- `holder`: the encrypted customer number and dates, which 0.5.0 could not decode in `sealed`.
+  `person` is then the customer, and not the account.
 """
 Index("payees_of", PAYEES.c.owner, PAYEES.c.id)
 
@@ -88,7 +105,12 @@ _ALL_ENTRIES: Final = (
     select(PAYEES, PAYEE_MARKS.c.token)
     .join_from(PAYEE_MARKS, PAYEES, PAYEE_MARKS.c.payee == PAYEES.c.id)
     .where(PAYEE_MARKS.c.token.in_(bindparam("tokens", expanding=True)))
-    .where(PAYEES.c.owner == bindparam("bank"))
+    .where(PAYEES.c.owner + 0 == bindparam("bank"))  # or else SQLite scans the bank's directory
+)
+_TOKENS: Final = (
+    select(PAYEE_MARKS.c.token)
+    .where(PAYEE_MARKS.c.token.in_(bindparam("tokens", expanding=True)))
+    .limit(bindparam("limit"))
 )
 _CURRENT_ENTRIES: Final = _ALL_ENTRIES.where(PAYEES.c.ended_ms.is_(None))
 _CURRENT_IDS: Final = _CURRENT_ENTRIES.with_only_columns(PAYEE_MARKS.c.token, PAYEES.c.id)
@@ -229,16 +251,59 @@ def find_payee_names(
     """Return the payee names that a bank's directory has for these ledger accounts.
 
     An account without a current entry gets its most recent name, since earlier payments went to
-    that payee. An account with several payees gets a text that covers them all.
+    that payee. An account with several payees gets its bank's name, or a text that covers them all.
     """
-    marks = {ledger_account_identifier(account): account for account in accounts}
-    entries_by_mark = find_entries(connection, vault, bank, marks, ended=True)
+    entries_by_account, pooled = find_account_entries(connection, vault, bank, accounts)
+    for account in pooled:
+        entries_by_account[account] = _sample_entries(connection, vault, bank, account)
     names = {}
-    for identifier, entries in entries_by_mark.items():
-        current_names = [entry.payee.name for entry in entries if entry.ended_ms is None]
-        unique_names = list(dict.fromkeys(current_names or [entries[0].payee.name]))
-        names[marks[identifier]] = _format_alternatives(unique_names)
+    for account, entries in entries_by_account.items():
+        current = [entry.payee for entry in entries if entry.ended_ms is None]
+        banks = [payee for payee in current if payee.is_bank]
+        payees = banks or current or [entry.payee for entry in entries[:1]]
+        unique_names = list(dict.fromkeys(payee.name for payee in payees))
+        if account in pooled and len(unique_names) > 1:
+            names[account] = f"{unique_names[0]} or others"
+        elif unique_names:
+            names[account] = _format_alternatives(unique_names)
     return names
+
+
+def find_account_entries(
+    connection: Connection, vault: Vault, bank: int, accounts: Iterable[bytes]
+) -> tuple[dict[bytes, Sequence[Entry]], set[bytes]]:
+    """Return the current and ended entries of each ledger account, newest first, and separately
+    the accounts that have more than `ENTRIES_PER_ACCOUNT_MAX`.
+    """
+    account_by_mark = {ledger_account_identifier(account): account for account in accounts}
+    mark_by_token = _compute_search_tokens(vault, bank, account_by_mark)
+    counts = Counter[str]()
+    for tokens in batched(mark_by_token):
+        while tokens:
+            limit = len(tokens) * ENTRIES_PER_ACCOUNT_MAX + 1
+            rows = connection.scalars(_TOKENS, {"tokens": tokens, "limit": limit}).all()
+            counts |= Counter(mark_by_token[token] for token in rows)
+            if len(rows) < limit:
+                break
+            # A full result contains a pooled account, whose rows may have displaced others.
+            tokens[:] = [
+                token for token in tokens if counts[mark_by_token[token]] <= ENTRIES_PER_ACCOUNT_MAX
+            ]
+    pooled = {mark for mark, count in counts.items() if count > ENTRIES_PER_ACCOUNT_MAX}
+    entries = find_entries(connection, vault, bank, counts.keys() - pooled, ended=True)
+    by_account = {account_by_mark[mark]: group for mark, group in entries.items()}
+    return by_account, {account_by_mark[mark] for mark in pooled}
+
+
+def _sample_entries(connection: Connection, vault: Vault, bank: int, account: bytes) -> list[Entry]:
+    """Return an account's newest entries, and its oldest, among which a bank's own usually is."""
+    ids: set[bytes] = set()
+    for token in _compute_search_tokens(vault, bank, [ledger_account_identifier(account)]):
+        query = select(PAYEE_MARKS.c.payee).filter_by(token=token).limit(_SAMPLE_ENTRIES)
+        for order in (PAYEE_MARKS.c.payee.asc(), PAYEE_MARKS.c.payee.desc()):
+            ids.update(connection.scalars(query.order_by(order)))
+    entries = fetch_entries(connection, vault, list(ids))
+    return sorted(entries, key=lambda entry: entry.id, reverse=True)
 
 
 def _format_alternatives(names: Sequence[str]) -> str:
@@ -294,48 +359,83 @@ def add_payees(
         raise bad_field_error(
             f"too many payees: at most {PAYEES_PER_REQUEST_MAX} can be added in one request"
         )
-    marks = {
-        identifier
-        for payee in payees
-        for identifier in (name_identifier(payee.name), *payee.unique_identifiers)
-    }
-    existing = {
-        identifier: {entry.id: entry.payee for entry in entries}
-        for identifier, entries in find_entries(connection, vault, bank, marks).items()
-    }
+    existing = _read_existing(connection, vault, bank, payees)
     plan = plan_additions(payees, existing, additional=additional)
+    plan.unresolvable += iter_oversized_customers(connection, vault, bank, payees, plan)
     if plan.unresolvable or (plan.replaceable and not replace):
         return AddPayeesResult(wrong=(*plan.unresolvable, *plan.replaceable)[:CONFLICTS_MAX])
-    new_payees = plan.new
-    if check or not new_payees:
-        return AddPayeesResult(
-            len(new_payees), len(payees) - len(new_payees), len(plan.replaced_ids)
-        )
-    _deactivate_entries(connection, plan.replaced_ids, author, now_ms)
-    person_ids = vault.get_or_create_persons(
-        [_person_identifiers(new_payee, shared_accounts) for new_payee in new_payees]
-    )
-    ids = [now_ms.to_bytes(6) + urandom(10) for _ in new_payees]
-    sealed = vault.encrypt_many(
-        ([person], _encode_payee(payee), _associated_data(bank, entry_id))
-        for entry_id, person, payee in zip(ids, person_ids, new_payees, strict=True)
-    )
-    rows = [
-        {
+    if plan.new and not check:
+        _deactivate_entries(connection, plan.replaced_ids, author, now_ms)
+        new_entries = {now_ms.to_bytes(6) + urandom(10): payee for payee in plan.new}
+        owners = register_entries(connection, vault, bank, new_entries, shared_accounts, now_ms)
+        _insert_entries(connection, vault, bank, new_entries, owners, author, now_ms)
+    return AddPayeesResult(len(plan.new), len(payees) - len(plan.new), len(plan.replaced_ids))
+
+
+def _read_existing(
+    connection: Connection, vault: Vault, bank: int, payees: Sequence[Payee]
+) -> ExistingPayees:
+    marks: set[str] = set()
+    for payee in payees:
+        is_name_only = not (payee.unique_identifiers or payee.customer_number)
+        marks.update([name_identifier(payee.name)] if is_name_only else payee.account_identifiers)
+    matches = find_entries(connection, vault, bank, marks, ended=True)
+    former_ids = {
+        entry.id for group in matches.values() for entry in group if entry.payee.held_until
+    }
+    stated = select(HOLDINGS.c.entry).filter_by(withdrawn_ms=None)
+    stated_ids = {
+        entry_id
+        for batch in batched(former_ids)
+        for entry_id in connection.scalars(stated.where(HOLDINGS.c.entry.in_(batch)))
+    }
+    return {
+        mark: {
+            entry.id: entry.payee
+            for entry in entries
+            if entry.ended_ms is None or entry.id in stated_ids
+        }
+        for mark, entries in matches.items()
+    }
+
+
+def _insert_entries(
+    connection: Connection,
+    vault: Vault,
+    bank: int,
+    payees: Mapping[bytes, Payee],
+    owners: Mapping[bytes, Sequence[PersonId]],
+    author: str,
+    now_ms: int,
+) -> None:
+    """Store entries by id, each encrypted for the first of its `owners` and linked to them all."""
+    rows: dict[bytes, dict[str, object]] = {}
+    plaintexts = {}
+    for entry_id, payee in payees.items():
+        rows[entry_id] = {
             "id": entry_id,
             "owner": bank,
-            "person": person,
-            "sealed": data,
+            "person": owners[entry_id][0],
             "author": author,
             "added_ms": now_ms,
+            "ended_by": author if payee.held_until else None,
+            "ended_ms": now_ms if payee.held_until else None,
+            "holder": None,
         }
-        for entry_id, person, data in zip(ids, person_ids, sealed, strict=True)
-    ]
-    connection.execute(insert(PAYEES), rows)
+        plaintexts[entry_id, "sealed"] = _encode_payee(payee)
+        if payee.customer_number:
+            holder = payee.customer_number, payee.held_from, payee.held_until
+            plaintexts[entry_id, "holder"] = msgspec.msgpack.encode(holder)
+    ciphertexts = vault.encrypt_many(
+        (owners[entry_id][:1], data, _associated_data(bank, entry_id))
+        for (entry_id, _), data in plaintexts.items()
+    )
+    for (entry_id, column), data in zip(plaintexts, ciphertexts, strict=True):
+        rows[entry_id][column] = data
+    connection.execute(insert(PAYEES), list(rows.values()))
     announce(connection, Topic.RECORDS)
-    index_payees(connection, vault, bank, zip(ids, new_payees, strict=True))
-    link_records(connection, KIND, zip(person_ids, ids, strict=True))
-    return AddPayeesResult(len(new_payees), len(payees) - len(new_payees), len(plan.replaced_ids))
+    index_payees(connection, vault, bank, payees.items())
+    link_records(connection, KIND, ((person, id_) for id_ in payees for person in owners[id_]))
 
 
 def remove_payee(
@@ -379,12 +479,12 @@ def reassign_entry(connection: Connection, vault: Vault, entry: Entry, person: P
 
 def _encode_payee(payee: Payee) -> bytes:
     """Return the plaintext of an entry: the payee's fields in order, as a MessagePack array."""
-    return msgspec.msgpack.encode(astuple(payee))
+    return msgspec.msgpack.encode(astuple(payee)[:_SEALED_FIELDS])
 
 
-def _decode_payee(data: bytes) -> Payee:
+def _decode_payee(data: bytes, holder: bytes | None) -> Payee:
     """Decode an entry's plaintext. Entries of earlier releases end after the account number."""
-    return Payee(*msgspec.msgpack.decode(data))
+    return Payee(*msgspec.msgpack.decode(data), *(msgspec.msgpack.decode(holder) if holder else ()))
 
 
 def _associated_data(bank: int, entry_id: bytes = b"") -> str:
@@ -399,13 +499,19 @@ def _decrypt_entries(vault: Vault, rows: Sequence[Row[Any]]) -> list[Entry]:
     plaintexts = vault.decrypt_many(
         ([row.person], row.sealed, _associated_data(row.owner, row.id)) for row in rows
     )
+    customer_rows = {row.id: row for row in rows if row.holder}
+    holders = vault.decrypt_many(
+        ([row.person], row.holder, _associated_data(row.owner, row.id))
+        for row in customer_rows.values()
+    )
+    holder_by_id = dict(zip(customer_rows, holders, strict=True))
     user_names = resolve_pseudonyms(
         vault, {author for row in rows for author in (row.author, row.ended_by or "")}
     )
     return [
         Entry(
             row.id,
-            _decode_payee(data),
+            _decode_payee(data, holder_by_id.get(row.id)),
             user_names[row.author],
             row.added_ms,
             row.ended_by and user_names[row.ended_by],
@@ -423,6 +529,8 @@ def _deactivate_entries(
         connection.execute(
             update(PAYEES).where(PAYEES.c.id.in_(batch)).values(ended_by=author, ended_ms=now_ms)
         )
+        holdings = update(HOLDINGS).where(HOLDINGS.c.entry.in_(batch))
+        connection.execute(holdings.values(withdrawn_ms=now_ms))
         announce(connection, Topic.RECORDS)
 
 
@@ -439,13 +547,3 @@ def index_payees(
         for identifier in payee.identifiers
     ]
     connection.execute(insert(PAYEE_MARKS), rows)
-
-
-def _person_identifiers(payee: Payee, shared_accounts: Collection[bytes]) -> tuple[str, ...]:
-    """Return the name and account identifiers that identify a payee as a person. A ledger account
-    that several payees share is omitted.
-    """
-    account = (
-        () if payee.account in shared_accounts else (ledger_account_identifier(payee.account),)
-    )
-    return (name_identifier(payee.name), *payee.unique_identifiers, *account)

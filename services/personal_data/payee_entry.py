@@ -5,8 +5,9 @@ ownership is not checked here.
 """
 
 import re
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from datetime import date, timedelta
 from functools import lru_cache
 from typing import Final
 
@@ -16,7 +17,7 @@ from tallystick.network.iso20022.identifier_codes import (
     find_iban_error,
     parse_free_form_bic,
 )
-from tallystick.network.party_details import DETAIL_PARSERS, ORGANIZATION
+from tallystick.network.party_details import DETAIL_PARSERS, HOLDER_PARSERS, ORGANIZATION
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -61,6 +62,11 @@ class Payee:
     """An ISO 8601 date, or a year."""
     country: str = ""
     """An ISO 3166 code."""
+    customer_number: str = ""
+    """The bank's number for its own customer who holds the account (`holdings`)."""
+    held_from: str = ""
+    held_until: str = ""
+    """The last day of a former holder, as an ISO 8601 date. Their entry is never current."""
 
     @property
     def details(self) -> dict[str, str]:
@@ -85,6 +91,11 @@ class Payee:
         )
 
     @property
+    def account_identifiers(self) -> tuple[str, ...]:
+        """The identifiers of the account itself: its IBAN and number, or else the ledger's."""
+        return self.unique_identifiers or (ledger_account_identifier(self.account),)
+
+    @property
     def identifiers(self) -> tuple[str, ...]:
         """All identifiers by which the payee can be found."""
         return (
@@ -106,7 +117,7 @@ class PayeeQuery:
 def build_payee(
     name: str, account: AccountId, iban: str = "", bic: str = "", number: str = "", **details: str
 ) -> Payee:
-    """Validate and normalize user input into a `Payee`. `details` are its last three fields.
+    """Validate and normalize user input into a `Payee`. `details` are those for screening.
 
     Raises:
         Refused: BAD_FIELD, with the invalid `field` and the message (`sentence`) as data.
@@ -129,14 +140,33 @@ def build_payee(
         raise _field_error(
             "number", f"{number!r} is not an account number of 1 to {NUMBER_MAX} characters"
         )
-    return Payee(name, account, iban, bic, number, **_parse_details(details))
+    return Payee(name, account, iban, bic, number, **_parse_details(details, DETAIL_PARSERS))
 
 
-def _parse_details(texts: Mapping[str, str]) -> dict[str, str]:
+def add_holder(payee: Payee, texts: Mapping[str, str], today: date) -> Payee:
+    """Return the payee with the holder's fields among `texts`. Raises as `build_payee` does."""
+    fields = _parse_details({name: texts.get(name, "") for name in HOLDER_PARSERS}, HOLDER_PARSERS)
+    number, first, last = fields.values()
+    if last > today.isoformat():
+        last = ""
+    if not number and last:
+        raise _field_error("customer_number", "is required for a former holder")
+    if not number:
+        return payee
+    if first > (today + timedelta(days=1)).isoformat():  # the bank's day may be ahead of UTC
+        raise _field_error("held_from", "is in the future; import this row on that day")
+    if last and last < first:
+        raise _field_error("held_until", "is before held_from")
+    return replace(payee, customer_number=number, held_from=first, held_until=last)
+
+
+def _parse_details(
+    texts: Mapping[str, str], parsers: Mapping[str, Callable[[str], str]]
+) -> dict[str, str]:
     details = {}
     for field, text in texts.items():
         try:
-            details[field] = plain(text) and DETAIL_PARSERS[field](plain(text))
+            details[field] = plain(text) and parsers[field](plain(text))
         except ValueError as error:
             raise _field_error(field, str(error)) from None
     if details.get("birth_date") and details.get("customer_type") == ORGANIZATION:

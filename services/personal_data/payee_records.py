@@ -5,6 +5,7 @@ from typing import Final
 
 from sqlalchemy import Connection, delete, select
 
+from tallystick.services.personal_data.holdings import HOLDINGS
 from tallystick.services.personal_data.identifiers import (
     account_number_identifier,
     iban_identifier,
@@ -24,6 +25,7 @@ from tallystick.services.personal_data.record_kinds import (
     DataSubject,
     Record,
     RecordKind,
+    record_identifier,
 )
 from tallystick.services.personal_data.tables import find_linked_records, unlink_records
 from tallystick.services.personal_data.vault import Vault
@@ -47,10 +49,14 @@ def _list_records(connection: Connection, vault: Vault, subject: DataSubject) ->
             "type": payee.customer_type,
             "date of birth": payee.birth_date,
             "country": payee.country,
+            "customer number": payee.customer_number,
+            "held from": payee.held_from,
+            "held until": payee.held_until,
             "written by": entry.author,
             "ended by": entry.ended_by or "",
         }
-        if entry.ended_ms is not None:  # a corrected entry may name another person's account
+        # A corrected entry may name another person's account.
+        if entry.ended_ms is not None and not payee.held_until:
             marks = {
                 "account": ledger_account_identifier(payee.account),
                 "iban": iban_identifier(payee.iban),
@@ -61,13 +67,20 @@ def _list_records(connection: Connection, vault: Vault, subject: DataSubject) ->
                 for field, identifier in marks.items()
                 if identifier not in subject.identifiers
             }
-        yield Record(entry.added_ms, {name: text for name, text in fields.items() if text})
+        name, *accounts = payee.identifiers
+        yield Record(
+            entry.added_ms,
+            {field: text for field, text in fields.items() if text},
+            link=record_identifier(KIND, entry.id),
+            parties=tuple((mark, name) for mark in accounts),
+        )
 
 
 def _erase_records(connection: Connection, subject: DataSubject) -> int:
     ids = find_linked_records(connection, KIND, subject.ids)
     for batch in batched(ids):
         connection.execute(delete(PAYEE_MARKS).where(PAYEE_MARKS.c.payee.in_(batch)))
+        connection.execute(delete(HOLDINGS).where(HOLDINGS.c.entry.in_(batch)))
         connection.execute(delete(PAYEES).where(PAYEES.c.id.in_(batch)))
         announce(connection, Topic.RECORDS)
     unlink_records(connection, KIND, ids)

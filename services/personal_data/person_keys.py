@@ -31,6 +31,7 @@ from sqlalchemy import (
 
 from tallystick.services.personal_data.identifier_cipher import IdentifierCipher
 from tallystick.services.personal_data.identifiers import ACCOUNT, NAME, NUMBER_MARK
+from tallystick.services.personal_data.name_spelling import derive_name_key
 from tallystick.services.sql.batches import batched
 
 KEY_BYTES: Final = 32
@@ -80,7 +81,8 @@ NAMES: Final = Table(
     Column("person", LargeBinary, primary_key=True),
     Column("sealed", LargeBinary, nullable=False),
 )
-"""Names of people who also have a unique identifier."""
+"""Names of people who also have a unique identifier. Each has a row for its exact spelling, and one
+for all spellings (`compute_spelling_token`)."""
 Index("people_names_person", NAMES.c.person)
 SECRETS: Final = Table(
     "secrets",
@@ -105,8 +107,8 @@ ERASURES: Final = Table(
     Column("fingerprint", LargeBinary, nullable=False),
     Column("sealed", LargeBinary, nullable=False),
 )
-"""The erasure log. `sealed`: the id's ledger accounts, which are needed to repeat the erasure in a
-restored store. It holds no name or IBAN."""
+"""The erasure log. `sealed`: the id's ledger accounts and `RECORD` marks, which are needed to
+repeat the erasure in a restored store. It holds no name or IBAN."""
 SCRUBS_DUE: Final = Table("key_scrubs_due", KEYS, Column("id", LargeBinary, primary_key=True))
 """One row for each deletion whose remains may still be in the database's files."""
 
@@ -164,18 +166,19 @@ def register_people(
     )
     person_rows: list[dict[str, Any]] = []
     mark_rows: list[dict[str, Any]] = []
+    merged_into: dict[bytes, bytes] = {}
+
+    def get_group(group: bytes) -> bytes:
+        while group in merged_into:
+            parent = merged_into[group]
+            merged_into[group] = merged_into.get(parent, parent)  # keeps the chains short
+            group = parent
+        return group
+
     for own_marks in unique_sets:
-        owner_groups = (owners[mark].group for mark in own_marks if mark in owners)
+        owner_groups = (get_group(owners[mark].group) for mark in own_marks if mark in owners)
         groups = list(dict.fromkeys(owner_groups))
-        if len(groups) > 1:
-            _flush_rows(connection, person_rows, PEOPLE)
-            connection.execute(update(PEOPLE).where(PEOPLE.c.one.in_(groups)).values(one=groups[0]))
-            owners = {
-                identifier: previous._replace(group=groups[0])
-                if previous.group in groups
-                else previous
-                for identifier, previous in owners.items()
-            }
+        merged_into.update((group, groups[0]) for group in groups[1:])
         for identifier in own_marks:
             if identifier not in owners:
                 person_id, key = urandom(ID_BYTES), urandom(KEY_BYTES)
@@ -185,15 +188,18 @@ def register_people(
                 mark_rows.append(build_identifier_row(cipher, identifier, person_id))
     _flush_rows(connection, person_rows, PEOPLE)
     _flush_rows(connection, mark_rows, MARKS)
+    if merges := [{"former": group, "one": get_group(group)} for group in merged_into]:
+        connection.execute(update(PEOPLE).where(PEOPLE.c.one == bindparam("former")), merges)
     results = [owners[own_marks[0]] for own_marks in unique_sets]
     names = {
         (owner.id, mark)
         for owner, marks, own_marks in zip(results, mark_sets, unique_sets, strict=True)
         for mark in marks
-        if mark not in own_marks and cipher.token(mark) not in owner.name_tokens
+        if mark not in own_marks
     }
-    _flush_rows(connection, [build_name_row(cipher, mark, id_) for id_, mark in names], NAMES)
-    return results
+    stored = {(owner.id, token) for owner in owners.values() for token in owner.name_tokens}
+    _flush_rows(connection, _build_name_rows(cipher, names, stored), NAMES)
+    return [owner._replace(group=get_group(owner.group)) for owner in results]
 
 
 def select_unique_identifiers(marks: Sequence[str]) -> list[str]:
@@ -223,6 +229,11 @@ def build_name_row(cipher: IdentifierCipher, identifier: str, person: bytes) -> 
         "person": person,
         "sealed": cipher.encrypt(identifier),
     }
+
+
+def compute_spelling_token(cipher: IdentifierCipher, name: str) -> bytes:
+    """Return the token that all spellings of a name identifier share."""
+    return cipher.token("spelling:" + derive_name_key(name.removeprefix(NAME)))
 
 
 def find_people_by_identifier(
@@ -296,22 +307,21 @@ def add_names(
     connection: Connection, cipher: IdentifierCipher, names: set[tuple[bytes, str]]
 ) -> None:
     """Store each (person id, normalized name) pair that is not stored yet."""
-    missing_names = _find_missing_names(connection, cipher, names)
-    _flush_rows(
-        connection,
-        [build_name_row(cipher, identifier, person) for person, identifier in missing_names],
-        NAMES,
-    )
+    _flush_rows(connection, list_missing_name_rows(connection, cipher, names), NAMES)
 
 
 def remove_names(
     connection: Connection, cipher: IdentifierCipher, names: Iterable[tuple[bytes, str]]
 ) -> None:
     """Delete these (id, name mark) pairs."""
+    people = set()
     for person, identifier in names:
-        connection.execute(
-            delete(NAMES).where(NAMES.c.person == person, NAMES.c.token == cipher.token(identifier))
-        )
+        tokens = cipher.token(identifier), compute_spelling_token(cipher, identifier)
+        connection.execute(delete(NAMES).where(NAMES.c.person == person, NAMES.c.token.in_(tokens)))
+        people.add(person)
+    # Another spelling may have shared a deleted row.
+    remaining = fetch_identifiers_by_person(connection, cipher, people, NAMES)
+    add_names(connection, cipher, set(remaining))
 
 
 def split_shared_keys(
@@ -347,14 +357,19 @@ def regroup_people(connection: Connection, groups: Iterable[Collection[bytes]]) 
         connection.execute(update(PEOPLE).where(PEOPLE.c.id.in_(ids)).values(one=min(ids)))
 
 
-def log_erasures(connection: Connection, cipher: IdentifierCipher, people: Sequence[bytes]) -> None:
-    """Add these ids to the erasure log, unless they are in it."""
+def log_erasures(
+    connection: Connection,
+    cipher: IdentifierCipher,
+    people: Sequence[bytes],
+    records: Sequence[str] = (),
+) -> None:
+    """Add these ids to the erasure log, each with the `RECORD` marks, unless they are in it."""
     for batch in batched(people):
         logged_ids = connection.scalars(
             select(ERASURES.c.person).where(ERASURES.c.person.in_(batch))
         )
         accounts: dict[bytes, list[str]] = {
-            person_id: [] for person_id in set(batch) - set(logged_ids)
+            person_id: list(records) for person_id in set(batch) - set(logged_ids)
         }
         for person_id, identifier in fetch_identifiers_by_person(
             connection, cipher, list(accounts)
@@ -424,19 +439,32 @@ def _fetch_owners(
     return owners
 
 
-def _find_missing_names(
+def list_missing_name_rows(
     connection: Connection, cipher: IdentifierCipher, names: set[tuple[bytes, str]]
-) -> set[tuple[bytes, str]]:
+) -> list[dict[str, Any]]:
+    """Return the rows that `NAMES` lacks for these (person id, normalized name) pairs."""
     stored = {
         (person, token)
         for batch in batched({person for person, _ in names})
         for person, token in connection.execute(_NAMES, {"keys": batch}).all()
     }
-    return {
-        (person, identifier)
-        for person, identifier in names
-        if (person, cipher.token(identifier)) not in stored
+    return _build_name_rows(cipher, names, stored)
+
+
+def _build_name_rows(
+    cipher: IdentifierCipher, names: set[tuple[bytes, str]], stored: set[tuple[bytes, bytes]]
+) -> list[dict[str, Any]]:
+    """Return the rows of these names, except for the `stored` pairs of an id and a token."""
+    name_by_key = {
+        (person, token): name
+        for person, name in names
+        for token in (cipher.token(name), compute_spelling_token(cipher, name))
     }
+    return [
+        {"token": token, "person": person, "sealed": cipher.encrypt(name)}
+        for (person, token), name in name_by_key.items()
+        if (person, token) not in stored
+    ]
 
 
 def _flush_rows(connection: Connection, rows: list[dict[str, Any]], table: Table) -> None:

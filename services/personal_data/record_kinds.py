@@ -12,6 +12,8 @@ from typing import Final, TypeAlias
 
 from sqlalchemy import Connection
 
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
+from tallystick.services.personal_data.identifiers import RECORD
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 SAMPLE_SIZE: Final = 20
@@ -24,6 +26,12 @@ class DataSubject:
 
     ids: tuple[PersonId, ...]
     identifiers: tuple[str, ...]
+
+    @property
+    def records(self) -> list[tuple[str, bytes]]:
+        """The kind and key of each of the person's records on an account that others have used."""
+        marks = (mark.removeprefix(RECORD) for mark in self.identifiers if mark.startswith(RECORD))
+        return [(kind, bytes.fromhex(key)) for kind, key in (mark.split("/") for mark in marks)]
 
     @property
     def accounts(self) -> tuple[bytes, ...]:
@@ -48,6 +56,12 @@ class Record:
     """The record's fields and their values, for display."""
     is_open: bool = False
     """Whether the record belongs to an investigation in progress, which prevents erasure."""
+    link: str = ""
+    """The record's `record_identifier`, if it can be erased without its account."""
+    parties: tuple[tuple[str, str], ...] = ()
+    """The identifier of each account in the record, with that of the name that it gives, or ""."""
+    payments: frozenset[str] = frozenset()
+    """The UETRs that the record is about. Without `parties`, it belongs to those payments' own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +105,17 @@ class RecordKind:
     """Whether the data subject must not learn that these records exist (tipping off). They are
     retained and erased like any others, but no report, export or certificate mentions them.
     """
+
+
+def record_identifier(kind: str, key: bytes) -> str:
+    """Return the mark by which an erasure names one record (`tables.link_records`)."""
+    return f"{RECORD}{kind}/{key.hex()}"
+
+
+def list_payment_uetrs(payment_id: bytes) -> frozenset[str]:
+    """Return `Record.payments` for a record about one payment."""
+    parsed = parse_uetr_id(payment_id)
+    return frozenset([parsed.uetr] if parsed else [])
 
 
 def retention_end_date(last_ms: int, years: int) -> date:

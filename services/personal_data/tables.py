@@ -82,6 +82,18 @@ def link_records(connection: Connection, kind: str, links: Iterable[Link]) -> No
         connection.execute(_LINK, rows)
 
 
+def adopt_records(
+    connection: Connection, person: PersonId, records: Iterable[tuple[str, bytes]]
+) -> None:
+    """Link a person to those of these records, given by kind and key, that still exist."""
+    for kind, record in records:
+        people = connection.scalars(
+            select(LINKS.c.person).filter_by(kind=kind, record=record)
+        ).all()
+        if people and person not in people:
+            link_records(connection, kind, [(person, record)])
+
+
 def unlink_records(connection: Connection, kind: str, records: Sequence[bytes]) -> None:
     """Remove the data subject links of deleted records."""
     for batch in batched(records):

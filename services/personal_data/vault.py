@@ -30,6 +30,7 @@ from tallystick.services.personal_data import account_links
 from tallystick.services.personal_data import person_keys as persons
 from tallystick.services.personal_data.identifier_cipher import IdentifierCipher
 from tallystick.services.personal_data.identifiers import (
+    CUSTOMER,
     NAME,
     USER,
     identifiers_for_query,
@@ -233,7 +234,7 @@ class Vault:
                     connection, cipher, [[name_identifier(text.removeprefix(NAME))]]
                 )
                 return [PersonId(owner.id) for owner in by_name if owner]
-            marks = [text] if text.startswith(USER) else identifiers_for_query(text)
+            marks = [text] if text.startswith((USER, CUSTOMER)) else identifiers_for_query(text)
             matches = {
                 id_
                 for identifier in marks

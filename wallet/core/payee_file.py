@@ -1,5 +1,5 @@
 """Parses a payee file: a table with the columns name and account, and optionally either iban or bic
-and number. The columns customer_type, birth_date and country are optional too.
+and number. The columns of `party_details` are optional too.
 
 All errors in the file are reported together. Cells that a spreadsheet has altered are rejected. The
 books service checks that IBANs are valid and accounts exist.
@@ -7,13 +7,13 @@ books service checks that IBANs are valid and accounts exist.
 
 import re
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import islice
 from types import MappingProxyType
 from typing import Final
 
-from tallystick.network.party_details import DETAIL_PARSERS, ORGANIZATION
+from tallystick.network.party_details import DETAIL_PARSERS, HOLDER_PARSERS, ORGANIZATION
 from tallystick.network.wire.errors import Refused
 from tallystick.wallet.core.payment_columns import TITLE_ROWS_MAX, LineError
 from tallystick.wallet.core.payment_table import read_tables
@@ -22,7 +22,11 @@ from tallystick.wallet.tabular.csv_reader import TextTable
 from tallystick.wallet.tabular.rows import Kind, Row, Table, strip_cell
 
 PAYEES_MAX: Final = 10_000
-"""Maximum number of payees in one file. The books service imports them atomically."""
+"""Maximum number of payees that the books service imports atomically."""
+FILE_ROWS_MAX: Final = 1_000_000
+"""Maximum number of payees in a file that is imported in batches."""
+BATCH_ROWS: Final = 1_000
+"""Number of payees in such a batch. On SQLite, payments wait while one is written."""
 FIELDS: Final = ("name", "account", "iban", "bic", "number")
 
 _HEADER_SYNONYMS: Final[Mapping[str, str]] = MappingProxyType(
@@ -36,6 +40,10 @@ _HEADER_SYNONYMS: Final[Mapping[str, str]] = MappingProxyType(
         "customer_type": "customertype payeetype partytype entitytype",
         "birth_date": "birthdate dateofbirth dob born geburtsdatum datedenaissance fechadenacimiento datadinascita geboortedatum",
         "country": "country countrycode nationality citizenship",
+        "customer_number": "customernumber customerno customernr customerid clientnumber clientno clientid cif cifnumber"
+        " kundennummer kundennr numéroclient numérodeclient númerodecliente codicecliente ndg klantnummer",
+        "held_from": "heldfrom heldsince validfrom opened openedon openingdate gültigab gültigvon eröffnetam",
+        "held_until": "helduntil heldto validuntil validto closedon closingdate gültigbis geschlossenam",
     }
 )
 _FIELD_BY_HEADER: Final = {
@@ -50,8 +58,8 @@ _ENCODING_HINT: Final = "specify the file's encoding (--encoding), or save it as
 class PayeeLine:
     line: int
     texts: Mapping[str, str]
-    """The text of each of `FIELDS`, or an empty string if the row has none, and each valid
-    detail (`party_details`).
+    """The text of each of `FIELDS`, or an empty string if the row has none, each valid detail
+    (`party_details`), and the holder's fields for which the file has columns.
     """
 
 
@@ -74,7 +82,7 @@ class PayeeFile:
         return LineError(line, name if column else "", column, message, self.in_sheet)
 
 
-def parse_payees(content: bytes, encoding: str = "") -> PayeeFile:
+def parse_payees(content: bytes, encoding: str = "", rows_max: int = PAYEES_MAX) -> PayeeFile:
     """Parse a payee file in text or workbook format. Invalid content is reported in the result and
     never raises.
 
@@ -95,12 +103,28 @@ def parse_payees(content: bytes, encoding: str = "") -> PayeeFile:
         message = f"{len(candidates)} sheets have payees, {names}: save each as a separate file"
         return _build_file_error_result(message)
     try:
-        file = _read_rows(table, header)
+        file = _read_rows(table, header, rows_max)
     except Refused as error:
         return _build_file_error_result(error.detail)
     if isinstance(table, TextTable) and table.is_encoding_assumed:
         return _check_name_encoding(file)
     return file
+
+
+def split_into_batches(lines: Sequence[PayeeLine]) -> list[list[PayeeLine]]:
+    """Split a file that is too large for one request. The rows of an account stay together."""
+    if len(lines) <= PAYEES_MAX:
+        return [list(lines)]
+    groups: dict[str, list[PayeeLine]] = defaultdict(list)
+    for line in lines:
+        key = line.texts["iban"] or line.texts["number"] or line.texts["name"]
+        groups[re.sub(r"^IBAN|\W", "", key.upper())].append(line)
+    batches: list[list[PayeeLine]] = [[]]
+    for group in groups.values():
+        if len(batches[-1]) >= BATCH_ROWS:
+            batches.append([])
+        batches[-1] += group
+    return batches
 
 
 def _build_file_error_result(message: str) -> PayeeFile:
@@ -147,10 +171,12 @@ def _map_columns(header: Row) -> dict[str, int]:
         name = _FIELD_BY_HEADER.get(re.sub(r"[\W_]+", "", strip_cell(cell).lower()))
         if name is not None:
             columns.setdefault(name, column)
+    if "customer_number" not in columns:  # the dates then mean something else
+        return {name: column for name, column in columns.items() if name not in HOLDER_PARSERS}
     return columns
 
 
-def _read_rows(table: Table, header: Row) -> PayeeFile:
+def _read_rows(table: Table, header: Row, rows_max: int) -> PayeeFile:
     columns = _map_columns(header)
     names = [strip_cell(cell) for cell in header.cells]
     ignored_columns = tuple(
@@ -165,8 +191,8 @@ def _read_rows(table: Table, header: Row) -> PayeeFile:
     for row in table.rows(frozenset(columns.values()) - {columns["name"]}):
         if row.number <= header.number:
             continue
-        if len(lines) + len(errors) >= PAYEES_MAX:
-            message = f"more than {PAYEES_MAX} payees: split the file"
+        if len(lines) + len(errors) >= rows_max:
+            message = f"more than {rows_max} payees: split the file"
             errors.append(file.make_error(row.number, "", message))
             break
         if message := _find_row_error(row, columns, len(names), is_grid=table.is_grid):
@@ -175,7 +201,7 @@ def _read_rows(table: Table, header: Row) -> PayeeFile:
         cell_errors = [
             (name, problem)
             for name, column in columns.items()
-            if name in FIELDS and (problem := _find_cell_error(row, column))
+            if name in (*FIELDS, "customer_number") and (problem := _find_cell_error(row, column))
         ]
         errors += [file.make_error(row.number, name, problem) for name, problem in cell_errors]
         if not cell_errors:
@@ -219,6 +245,7 @@ def _read_details(
 
 def _read_field_texts(row: Row, columns: Mapping[str, int]) -> dict[str, str]:
     field_columns = {name: columns.get(name, len(row.cells)) for name in FIELDS}
+    field_columns |= {name: columns[name] for name in HOLDER_PARSERS if name in columns}
     cells = [
         " ".join(strip_cell(cell).split()) if "\n" in cell else strip_cell(cell)
         for cell in row.cells

@@ -44,6 +44,12 @@ class KnownPayee(Struct, frozen=True):
     """An ISO 8601 date, a year, or empty if unknown."""
     country: Text = ""
     """An ISO 3166 code, or empty if unknown."""
+    customer_number: Text = ""
+    """The bank's number for its own customer who holds the account, or empty."""
+    held_from: Text = ""
+    """The first day on which that customer held the account, or empty if unknown."""
+    held_until: Text = ""
+    """The last such day, or empty if they still hold it."""
 
     @property
     def account(self) -> AccountId:
@@ -171,6 +177,8 @@ class Payees:
             payees: Mappings with the keys `name`, `account`, and either `iban` or both `bic` and
                 `number`. The optional keys `customer_type` (`person` or `organization`),
                 `birth_date` and `country` let sanctions screening rule out namesakes.
+                `customer_number`, `held_from` and `held_until` say which of the bank's own
+                customers holds the account.
             replace: Whether to replace existing entries that conflict with the new ones.
             check: Report the result without changing anything.
             additional: Accept a payee whose name is already in the directory with another account.

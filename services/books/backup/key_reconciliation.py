@@ -44,6 +44,7 @@ from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.database.tables.cases import CASES
 from tallystick.services.database.tables.user_data import APPROVALS, NOTES, REFERENCES, WEBHOOKS
 from tallystick.services.personal_data import person_keys, tables
+from tallystick.services.personal_data.name_index import has_unindexed_names, index_names
 from tallystick.services.personal_data.payee_records import PAYEE_RECORDS
 from tallystick.services.personal_data.person_keys import STORES
 from tallystick.services.personal_data.record_kinds import DataSubject, RecordKind
@@ -131,6 +132,8 @@ async def check_keys_at_startup(books: Books) -> None:
         if await books.database.write_durably(kind.is_stale, books.keys):
             _log.warning("search tokens do not match the key database; rebuilding", kind=kind.name)
             await erasure.rebuild_search_tokens(books, [kind])
+    if await asyncio.to_thread(has_unindexed_names, books.keys):
+        await asyncio.to_thread(index_names, books.keys)
     for message in await _check_key_consistency(books):
         _log.warning("the store and the key database need repair", why=message)
 
@@ -228,6 +231,7 @@ async def repair(
         key_count = await erasure.destroy_keys(books, kinds, ids_to_erase, wait_s)
     else:
         await erasure.rebuild_search_tokens(books, kinds)
+    await asyncio.to_thread(index_names, vault)
     accept_new_store = update(STORES).values(replaces_another=False)
     await asyncio.to_thread(
         vault.keys.write, lambda connection: connection.execute(accept_new_store)

@@ -13,6 +13,7 @@ from tallystick.common.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.services.books.people import erasure
 from tallystick.services.books.people.erasure import SubjectData
+from tallystick.services.books.people.person_scope import ALL_NAMES, NameChoice
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.store.access_log import (
     OPERATOR_AUTHOR,
@@ -44,6 +45,8 @@ class ErasureResult(NamedTuple):
     key_count: int
     deleted_records: dict[str, int]
     namesakes: list[str]
+    shared_accounts: list[str]
+    """The accounts whose keys remain, because others have used them."""
 
 
 async def erase_and_certify(
@@ -54,6 +57,7 @@ async def erase_and_certify(
     file: Path,
     request_reference: str,
     confirm: Callable[[SubjectData, date], None],
+    choice: NameChoice = ALL_NAMES,
 ) -> ErasureResult:
     """Erase a person unless `confirm` raises, and write the signed certificate to `file`.
 
@@ -62,15 +66,18 @@ async def erase_and_certify(
         ScrubFailed: The person was erased and the certificate was written, but traces remain.
     """
     check_writable(file, replace=False)
-    data = await erasure.load_subject_data(books, kinds, person)
+    data = await erasure.load_subject_data(books, kinds, person, choice)
+    affected = data.shared.add_to(data.subject)
     now = datetime.now(UTC)
     retention = settings.keep_years, now.date()
     obstacles = data.find_erasure_blockers(*retention) or await books.database.read(
-        erasure.find_confidential_blockers, books.keys, kinds, data.subject, *retention
+        erasure.find_confidential_blockers, books.keys, kinds, affected, *retention
     )
+    if not (data.subject.ids or data.shared.own_records):
+        obstacles.append("all these records are also those of the account's listed holder")
     if obstacles:
         raise ErasureForbidden(obstacles)
-    _check_request_reference(request_reference, data.subject.identifiers)
+    _check_request_reference(request_reference, affected.identifiers)
     signing_credentials = settings.tls_key.read_bytes(), settings.tls_certificate.read_bytes()
     network = genesis_hash(books.genesis).hex()
     certificate = ErasureStatement(
@@ -82,7 +89,9 @@ async def erase_and_certify(
     await log_access(books, "erasure", person)
     scrub_error = None
     try:
-        key_count, deleted_records = await erasure.erase_subject(books, kinds, data.subject)
+        key_count, deleted_records = await erasure.erase_subject(
+            books, kinds, data.subject, shared=data.shared
+        )
     except erasure.ScrubFailed as error:  # the person is gone, so only this run can certify it
         key_count, deleted_records, scrub_error = error.keys, error.records, error
     erased_at = datetime.now(UTC).isoformat(timespec="seconds")
@@ -95,7 +104,7 @@ async def erase_and_certify(
     write_output(file, content, replace=False)
     if scrub_error is not None:
         raise scrub_error
-    return ErasureResult(key_count, deleted_records, namesakes)
+    return ErasureResult(key_count, deleted_records, namesakes, data.shared.identifiers)
 
 
 async def log_access(books: Books, action: str, person: PersonId) -> None:

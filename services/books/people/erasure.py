@@ -8,6 +8,8 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import date
+from itertools import product
+from os import urandom
 from typing import Final
 
 from sqlalchemy import Connection
@@ -15,6 +17,12 @@ from sqlalchemy import Connection
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.people.person_scope import (
+    ALL_NAMES,
+    NameChoice,
+    SharedAccounts,
+    read_person_scope,
+)
 from tallystick.services.database.queries.account_history import history, read_balances
 from tallystick.services.database.queries.filters import PaymentQuery
 from tallystick.services.database.queries.index_ranges import counterparty_index_range
@@ -25,7 +33,10 @@ from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.shard_access import find_foreign_bank
 from tallystick.services.database.view_models import Balance, Line
 from tallystick.services.database.visibility import Viewer
+from tallystick.services.personal_data.holdings import read_customer_holdings
 from tallystick.services.personal_data.identifiers import ANYBODY
+from tallystick.services.personal_data.name_index import read_identifiers
+from tallystick.services.personal_data.person_keys import ID_BYTES, log_erasures, remove_names
 from tallystick.services.personal_data.record_kinds import (
     After,
     DataSubject,
@@ -33,10 +44,15 @@ from tallystick.services.personal_data.record_kinds import (
     RecordKind,
     retention_end_date,
 )
-from tallystick.services.personal_data.tables import count_shared_records, record_erasure_and_unlink
+from tallystick.services.personal_data.tables import (
+    adopt_records,
+    count_shared_records,
+    record_erasure_and_unlink,
+)
 from tallystick.services.personal_data.vault import KEY_CACHE_S, PersonId, Vault
 
 EVERYTHING: Final = Viewer("people", everything=True)
+NOTHING_SHARED: Final = SharedAccounts()
 _CONFIDENTIAL: Final = "confidential: do not tell the person this reason"
 _OPEN_REVIEW_MESSAGE: Final = f"a compliance review is open ({_CONFIDENTIAL})"
 
@@ -63,6 +79,9 @@ class SubjectData:
     """The reason and start time (ms) of the legal hold on the person, if there is one."""
     protected_count: int = 0
     """How many of the records are also about another person who is under a legal hold."""
+    shared: SharedAccounts = NOTHING_SHARED
+    names: Sequence[str] = ()
+    """The different names in the records of the person's accounts, if there are several."""
 
     def last_activity_ms(self) -> int | None:
         """Return the time of the person's most recent payment or record, or None if there is
@@ -101,23 +120,34 @@ class SubjectData:
 
 
 async def load_subject_data(
-    books: Books, kinds: Sequence[RecordKind], person: PersonId
+    books: Books, kinds: Sequence[RecordKind], person: PersonId, choice: NameChoice = ALL_NAMES
 ) -> SubjectData:
-    """Read all data about a person from one consistent snapshot, except confidential records."""
+    """Read all data about a person from one consistent snapshot, except confidential records.
+
+    Raises:
+        NameChoiceRequired: The choice does not say which of several names are the person's.
+    """
     vault = books.keys
     kinds = [kind for kind in kinds if not kind.is_confidential]
-    subject = DataSubject(*await asyncio.to_thread(vault.get_ids_and_identifiers, person))
-    hold = await asyncio.to_thread(vault.get_legal_hold, person)
 
     def read(snapshot: ReadSnapshot) -> SubjectData:
-        records = {
-            kind.name: tuple(kind.about(snapshot.connection, vault, subject)) for kind in kinds
-        }
-        accounts = tuple(_load_subject_account(snapshot, account) for account in subject.accounts)
-        protected_count = count_legal_hold_records(snapshot.connection, vault, kinds, subject)
-        return SubjectData(subject, accounts, records, hold, protected_count)
+        connection = snapshot.connection
+        subject, records, shared, names = read_person_scope(
+            connection, vault, kinds, person, choice
+        )
+        joint = (row.account for row in shared.ledger_holdings if row.is_current)
+        ledger_accounts = dict.fromkeys((*subject.accounts, *joint))
+        accounts = tuple(_load_subject_account(snapshot, account) for account in ledger_accounts)
+        affected = shared.add_to(subject)
+        hold = _find_legal_hold(vault, affected)
+        protected_count = count_legal_hold_records(connection, vault, kinds, affected)
+        return SubjectData(subject, accounts, records, hold, protected_count, shared, names)
 
     return await books.run_query(read)
+
+
+def _find_legal_hold(vault: Vault, subject: DataSubject) -> tuple[str, int] | None:
+    return next(filter(None, map(vault.get_legal_hold, subject.ids)), None)
 
 
 def find_confidential_blockers(
@@ -156,6 +186,9 @@ def count_legal_hold_records(
 ) -> int:
     """Count a person's records that also concern another person who is under a legal hold."""
     held_ids, held_identifiers = vault.list_subjects_on_legal_hold()
+    holdings = read_customer_holdings(connection, set(held_ids).difference(subject.ids))
+    for id_, marks in read_identifiers(vault, {row.account for row in holdings}).items():
+        held_ids, held_identifiers = (*held_ids, PersonId(id_)), (*held_identifiers, *marks)
     held_subject = DataSubject(
         tuple(person_id for person_id in held_ids if person_id not in subject.ids),
         tuple(
@@ -211,7 +244,11 @@ async def fetch_all_payments(books: Books, account: bytes) -> list[Line]:
 
 
 async def erase_subject(
-    books: Books, kinds: Sequence[RecordKind], subject: DataSubject, wait_s: float = KEY_CACHE_S
+    books: Books,
+    kinds: Sequence[RecordKind],
+    subject: DataSubject,
+    wait_s: float = KEY_CACHE_S,
+    shared: SharedAccounts = NOTHING_SHARED,
 ) -> tuple[int, dict[str, int]]:
     """Erase a person. The caller checks balances and the retention period
     (`SubjectData.find_erasure_blockers` and `find_confidential_blockers`).
@@ -221,6 +258,7 @@ async def erase_subject(
         kinds: All kinds of records.
         subject: The person.
         wait_s: How long other processes may still write tokens with an earlier search secret.
+        shared: The accounts whose keys remain, and the person's records on them.
 
     Returns:
         The number of destroyed keys, and the number of deleted records of each kind.
@@ -232,19 +270,25 @@ async def erase_subject(
     """
     vault = books.keys
     await asyncio.to_thread(vault.keys.check_can_scrub)
+    affected = shared.add_to(subject)
+    # The two erasure logs name the single records under an id of their own.
+    log_ids = (PersonId(urandom(ID_BYTES)),) if shared.own_records else ()
+    erased = DataSubject(subject.ids + log_ids, subject.identifiers + shared.own_records)
 
     def delete_unless_held(connection: Connection) -> dict[str, int]:
         # A hold may have been placed while the operator was reading the confirmation prompt.
-        if hold := vault.get_legal_hold(subject.ids[0]):
+        if hold := _find_legal_hold(vault, affected):
             raise OperationalError(f"nothing was erased: a legal hold applies: {hold[0]}")
-        if protected_count := count_legal_hold_records(connection, vault, kinds, subject):
+        if protected_count := count_legal_hold_records(connection, vault, kinds, affected):
             raise OperationalError(
                 f"nothing was erased: {_format_legal_hold_message(protected_count)}"
             )
-        confidential_records = _list_confidential_records(connection, vault, kinds, subject)
+        confidential_records = _list_confidential_records(connection, vault, kinds, affected)
         if any(record.is_open for record in confidential_records):
             raise OperationalError(f"nothing was erased: {_OPEN_REVIEW_MESSAGE}")
-        return delete_records(connection, kinds, subject)
+        if shared.subject.ids:
+            _forget_on_shared_accounts(vault, shared, log_ids)
+        return delete_records(connection, kinds, erased)
 
     deleted_counts = await books.database.write_durably(delete_unless_held)
     key_count = await destroy_keys(books, kinds, subject.ids, wait_s)
@@ -253,6 +297,19 @@ async def erase_subject(
     except OperationalError as error:
         raise ScrubFailed(error, key_count, deleted_counts) from None
     return key_count, deleted_counts
+
+
+def _forget_on_shared_accounts(
+    vault: Vault, shared: SharedAccounts, log_ids: Sequence[PersonId]
+) -> None:
+    """Remove a person's names, and log their records so that a restore deletes them again."""
+    cipher = vault.cipher_for_identifiers
+
+    def forget(keys: Connection) -> None:
+        log_erasures(keys, cipher, log_ids, shared.own_records)
+        remove_names(keys, cipher, product(shared.subject.ids, shared.own_names))
+
+    vault.keys.write(forget)
 
 
 class ScrubFailed(OperationalError):
@@ -274,6 +331,8 @@ def delete_records(
     """Delete a person's records from the books database and log the erasure there. Return the
     number deleted for each record type that is not confidential.
     """
+    if records := subject.records:
+        adopt_records(connection, subject.ids[0], records)
     deleted_counts = {kind.name: kind.erase(connection, subject) for kind in kinds}
     record_erasure_and_unlink(connection, subject.ids)
     return {kind.name: deleted_counts[kind.name] for kind in kinds if not kind.is_confidential}

@@ -11,7 +11,7 @@ from typing import Final
 
 from aiohttp import web
 
-from tallystick.network.party_details import DETAIL_PARSERS
+from tallystick.network.party_details import DETAIL_PARSERS, HOLDER_PARSERS
 from tallystick.network.wire.errors import bad_request_error
 from tallystick.services.books.people import payee_directory
 from tallystick.services.books.people.payee_directory import DirectoryPayee
@@ -23,6 +23,7 @@ from tallystick.wallet.core.payee_file import FIELDS, parse_payees
 
 PAGE_SIZE: Final = 100
 ERRORS_SHOWN_MAX: Final = 20
+_FORM_FIELDS: Final = *FIELDS, *DETAIL_PARSERS, *HOLDER_PARSERS
 
 PAGES: Final = PageTable(logs_all_methods=True)
 
@@ -51,7 +52,7 @@ async def search_payees(page_request: PageRequest) -> web.StreamResponse:
 async def add_payee(page_request: PageRequest) -> web.StreamResponse:
     """Add the payee entered in the form."""
     form = await read_submit_form(page_request)
-    values = {name: form.get(name, "") for name in (*FIELDS, *DETAIL_PARSERS)}
+    values = {name: form.get(name, "") for name in _FORM_FIELDS}
     result = await _store_payees(page_request, [values], form)
     errors = [f"{_LABELS[error.field]}: {error.sentence}." for error in result.wrong]
     return await _render_payees_page(
@@ -109,6 +110,9 @@ _LABELS: Final = {
     "customer_type": "Type",
     "birth_date": "Date of birth",
     "country": "Country",
+    "customer_number": "Customer number",
+    "held_from": "Held from",
+    "held_until": "Held until",
 }
 
 
@@ -161,7 +165,7 @@ async def _render_payees_page(
         payees=payees,
         next=payees[-1].entry.id.hex() if has_more else "",
         ended=show_ended,
-        typed=dict.fromkeys((*FIELDS, *DETAIL_PARSERS), "") | (form_values or {}),
+        typed=dict.fromkeys(_FORM_FIELDS, "") | (form_values or {}),
         faults=errors[:ERRORS_SHOWN_MAX],
         faults_more=max(0, len(errors) - ERRORS_SHOWN_MAX),
         done=result,

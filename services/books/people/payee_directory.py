@@ -7,6 +7,7 @@ in the `personal_data` package. The API and web handlers check the scopes that a
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 from typing import Final
 
 from sqlalchemy import Connection, select
@@ -17,21 +18,35 @@ from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.compliance.screening.hits import RESCREEN_MESSAGES
 from tallystick.services.database.queries.bank_accounts import get_settlement_accounts
 from tallystick.services.database.queries.name_lookup import load_parties_by_account
 from tallystick.services.database.queries.payee_names import attach_payee_names
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.shard_access import is_foreign_bank
+from tallystick.services.database.store.access_log import (
+    Access,
+    AccessAction,
+    append_access_log_entry,
+    lock_access_log_head,
+)
 from tallystick.services.database.tables.gateway import GATEWAY
 from tallystick.services.database.view_models import Party
-from tallystick.services.database.visibility import Viewer
+from tallystick.services.database.visibility import Viewer, get_user_name
 from tallystick.services.personal_data import payee_directory as payees
-from tallystick.services.personal_data.authors import conceal_principal
+from tallystick.services.personal_data.authors import conceal_principal, pseudonymize_subject
 from tallystick.services.personal_data.payee_conflicts import PayeeConflict
 from tallystick.services.personal_data.payee_directory import AddPayeesResult, Entry
-from tallystick.services.personal_data.payee_entry import Payee, build_payee, parse_payee_query
+from tallystick.services.personal_data.payee_entry import (
+    Payee,
+    add_holder,
+    build_payee,
+    parse_payee_query,
+)
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.batches import batched
+from tallystick.services.sql.changes import Topic, change_rows
+from tallystick.services.sql.session_monitor import is_earlier_release_connected
 
 MATCHES_MAX: Final = 5
 """Maximum number of candidates returned when a text matches several payees."""
@@ -208,6 +223,13 @@ async def add_payees(
     accounts = await books.run_query(_load_accounts, {payee.account for _, payee in indexed_payees})
     if accounts.foreign_banks and books.settlement_lookup is not None:
         accounts.settlement_accounts.update(await books.settlement_lookup(accounts.foreign_banks))
+    today = datetime.fromtimestamp(now_ms / 1_000, UTC).date()
+    for place, (index, payee) in enumerate(indexed_payees):
+        if accounts.bank_by_account.get(payee.account) == bank and not payee.is_bank:
+            try:
+                indexed_payees[place] = index, add_holder(payee, payee_fields[index], today)
+            except Refused as refusal:
+                conflicts.append(_describe_refusal(index, refusal))
     conflicts += _iter_account_conflicts(indexed_payees, accounts)
     if conflicts:
         conflicts.sort(key=lambda conflict: conflict.place)
@@ -217,7 +239,10 @@ async def add_payees(
         _check_gateway_scope(connection, bank, gateway_scope)
         new_payees = [payee for _, payee in indexed_payees]
         author = conceal_principal(vault, viewer.name)
-        return payees.add_payees(
+        has_customers = any(payee.customer_number for payee in new_payees)
+        if has_customers:
+            _begin_customer_import(connection, bank)
+        result = payees.add_payees(
             connection,
             vault,
             bank,
@@ -229,8 +254,33 @@ async def add_payees(
             check=check,
             additional=additional,
         )
+        if has_customers and result.added and not check:
+            _record_customer_import(connection, vault, viewer, result, now_ms)
+        return result
 
     return await books.database.write_durably(store_payees)
+
+
+def _begin_customer_import(connection: Connection, bank: int) -> None:
+    """Wait for the bank's other imports, or raise `Refused` during an upgrade."""
+    if is_earlier_release_connected(connection):
+        raise Refused(
+            RejectReason.FORBIDDEN,
+            "A service of an earlier release is still running, and would ignore customer numbers. "
+            "Upgrade it, and then import them.",
+        )
+    lock_access_log_head(connection, bank)
+
+
+def _record_customer_import(
+    connection: Connection, vault: Vault, viewer: Viewer, result: AddPayeesResult, now_ms: int
+) -> None:
+    """Log an import, so that the services notice a failover that loses it."""
+    bank, user = require_directory_bank(viewer), pseudonymize_subject(vault, get_user_name(viewer))
+    subject = f"customer import: {result.added} added, {result.replaced} replaced"
+    append_access_log_entry(connection, Access(bank, now_ms, user, AccessAction.CHANGE, subject))
+    # A freeze may now cover the creditor of a message that was found clear.
+    change_rows(connection, Topic.SCREENED, RESCREEN_MESSAGES.filter_by(bank=bank))
 
 
 async def remove_payee(
@@ -265,9 +315,12 @@ def _parse_payees(
         try:
             indexed_payees.append((index, build_payee(fields["name"], account, **optional_fields)))
         except Refused as refusal:
-            field, message = refusal.facts["field"], refusal.facts["sentence"]
-            conflicts.append(PayeeConflict(index, str(field), str(message)))
+            conflicts.append(_describe_refusal(index, refusal))
     return indexed_payees, conflicts
+
+
+def _describe_refusal(index: int, refusal: Refused) -> PayeeConflict:
+    return PayeeConflict(index, str(refusal.facts["field"]), str(refusal.facts["sentence"]))
 
 
 def _iter_account_conflicts(
@@ -281,6 +334,10 @@ def _iter_account_conflicts(
                 "the account was not found on the ledger; if it was just opened, try again shortly"
             )
             yield PayeeConflict(index, "account", message)
+        elif payee.customer_number and payee.account in pooled_accounts:
+            if not payee.unique_identifiers:
+                message = "is required for a customer who is paid through the bank's own account"
+                yield PayeeConflict(index, "iban", message)
         elif payee.is_bank and payee.account not in pooled_accounts:
             message = (
                 "a payee with only a BIC must use a bank's root account or settlement account; add "

@@ -118,7 +118,7 @@ def _assign_entries_to_people(
     identifier_by_entry = {}
     for entry in entries:
         entry_identifiers = find_entry_identifiers(entry, subject.identifiers)
-        if entry_identifiers:
+        if entry_identifiers and not entry.payee.customer_number:  # it stays with its customer
             identifier_by_entry[entry] = (
                 find_owner_identifier(entry, parts)
                 or _find_corrected_identifier(connection, vault, entry)

@@ -39,6 +39,8 @@ from tallystick.services.personal_data.record_kinds import (
     Record,
     RecordKind,
     Separation,
+    list_payment_uetrs,
+    record_identifier,
 )
 from tallystick.services.personal_data.tables import LINKS, find_linked_records
 from tallystick.services.personal_data.vault import Vault
@@ -155,9 +157,12 @@ def _export_approvals(
     linked_digests = set(find_linked_records(connection, approvals.KIND, subject.ids))
     linked_digests -= {approval.digest for approval in own_approvals}
     for approval in (*own_approvals, *approvals.load_approvals(connection, vault, linked_digests)):
+        link = record_identifier(approvals.KIND, approval.digest)
+        payments = list_payment_uetrs(approval.transaction.id)
         for step in approval.steps:
             fields = {"approval": approval.digest.hex(), "action": step.action.value}
-            yield Record(step.time_ms, fields | ({"reason": step.reason} if step.reason else {}))
+            fields |= {"reason": step.reason} if step.reason else {}
+            yield Record(step.time_ms, fields, link=link, payments=payments)
 
 
 def _erase_approvals(connection: Connection, subject: DataSubject) -> int:

@@ -49,6 +49,14 @@ class NewPayee(Model):
     """A date such as `1961-03-02`, or a year."""
     country: InputText = ""
     """A person's nationality or an organization's country, as an ISO 3166 code or English name."""
+    customer_number: InputText = ""
+    """Your bank's number for the customer who holds the account. This and the next two fields are
+    ignored for an account at another bank.
+    """
+    held_from: InputText = ""
+    """The first day on which the customer held the account."""
+    held_until: InputText = ""
+    """The last day on which the customer held the account. A future day is ignored."""
 
 
 class NewPayees(Model):
@@ -60,7 +68,9 @@ class NewPayees(Model):
     check: bool = False
     """Dry run: report the result without changing anything."""
     additional: bool = False
-    """Accept a payee whose name is already in the directory with another account."""
+    """Accept a payee whose name is already in the directory with another account, or a further
+    holder of an account.
+    """
 
 
 class WrongPayee(Model):
@@ -95,6 +105,9 @@ class Payee(Model):
     customer_type: str = ""
     birth_date: str = ""
     country: str = ""
+    customer_number: str = ""
+    held_from: str = ""
+    held_until: str = ""
     author: str
     added_ms: int
     ended_by: str | None
@@ -246,6 +259,9 @@ def _serialize_payee(directory_payee: DirectoryPayee) -> Payee:
         customer_type=payee.customer_type,
         birth_date=payee.birth_date,
         country=payee.country,
+        customer_number=payee.customer_number,
+        held_from=payee.held_from,
+        held_until=payee.held_until,
         author=entry.author,
         added_ms=entry.added_ms,
         ended_by=entry.ended_by,

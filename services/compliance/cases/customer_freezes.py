@@ -24,6 +24,7 @@ from tallystick.services.compliance.cases.freezes import (
     list_unfrozen_accounts,
 )
 from tallystick.services.compliance.screening import hits
+from tallystick.services.compliance.screening.freeze_scope import find_freeze_subjects
 from tallystick.services.compliance.screening.requests import list_gateway_accounts
 from tallystick.services.compliance.screening.stopped_payments import find_ordered_returns
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
@@ -36,7 +37,7 @@ from tallystick.services.database.store.customer_payments import (
 from tallystick.services.database.tables.gateway import MESSAGES
 from tallystick.services.database.tables.ledger import id_suffixes
 from tallystick.services.database.tables.screening import HITS
-from tallystick.services.personal_data.identifiers import ACCOUNT, NUMBER_MARK
+from tallystick.services.personal_data.identifiers import ACCOUNT, CUSTOMER, NUMBER_MARK
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched
 from tallystick.services.sql.session_monitor import FEATURE_LEVEL_0_5, is_earlier_release_connected
@@ -62,13 +63,15 @@ def freeze_customer(
         Refused: The reason is empty, or the person has no account.
     """
     ids, identifiers = vault.get_ids_and_identifiers(person)
-    kinds = "iban:", NUMBER_MARK, ACCOUNT
+    kinds = CUSTOMER, "iban:", NUMBER_MARK, ACCOUNT
     marks = tuple(mark for kind in kinds for mark in identifiers if mark.startswith(kind))
     if not marks or not reason.strip():
         raise bad_field_error("A freeze needs a reason, and the customer's IBAN or account number.")
     access_log.lock_access_log_head(connection, bank)
     for hit in hits.load_hits_for_people(connection, vault, bank, ids):
         if hit.state != "cleared" and hit.party.identifiers == marks:
+            if hit.state == "confirmed" and marks[0].startswith(CUSTOMER):
+                hits.confirm_hit(connection, bank, hit.id.hex(), now_ms)  # for new ledger accounts
             return hit.id
     party = hits.ScreenedParty(name, hits.FROZEN_CUSTOMER, marks[0], marks)
     hit = hits.add_hit(connection, vault, bank, party, [hits.FREEZE_MATCH], now_ms)
@@ -105,7 +108,7 @@ def read_freeze_state(
     """
     freezes = read_freezes(snapshot, bank)
     if person is not None:
-        freezes &= vault.find_linked_ids([person])[person]
+        freezes &= find_freeze_subjects(snapshot.connection, vault, bank, [person])[person]
     if not freezes:
         return None
     if is_earlier_release_connected(snapshot.connection, FEATURE_LEVEL_0_5):
@@ -154,11 +157,12 @@ def find_frozen_payments(
             customers.append((row.id, row.person, row.account))
         elif row.sender is not None and row.id in returns and (row.payer, row.id) not in ordered:
             customers.append((returns[row.id], row.person, row.account))
-    linked = vault.find_linked_ids({person for _, person, _ in customers if person})
+    keys = {key for _, person, account in customers if (key := person or account)}
+    linked = find_freeze_subjects(snapshot.connection, vault, bank, keys)
     freezes = freezes - list_pooled_accounts(snapshot, bank)
     frozen: dict[bytes, set[bytes]] = {}
     for id_, person, account in customers:
-        if causes := freezes & {account, *linked.get(person or b"", ())}:
+        if causes := freezes & {account, *linked.get(person or account or b"", ())}:
             frozen.setdefault(id_, set()).update(causes)
     return frozen
 

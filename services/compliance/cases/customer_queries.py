@@ -1,6 +1,6 @@
 """Finds a bank's customers, and loads everything that a customer's page shows."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain, islice
@@ -15,6 +15,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.compliance.alerts import AlertSource, decrypt_alert_details
 from tallystick.services.compliance.cases.customer_freezes import read_freeze_state, read_freezes
+from tallystick.services.compliance.cases.held_accounts import HeldAccount, list_held_accounts
 from tallystick.services.compliance.cases.money_flow import summarize_flows
 from tallystick.services.compliance.cases.queries import (
     ACCOUNTS_MAX,
@@ -25,17 +26,20 @@ from tallystick.services.compliance.cases.views import (
     AlertView,
     AssetFlow,
     CaseSummary,
-    NamedCustomer,
 )
 from tallystick.services.compliance.holds import load_legs_at
 from tallystick.services.database.payment_messages import LimitUse
 from tallystick.services.database.queries.account_history import read_balances
 from tallystick.services.database.queries.account_lookup import get_limit_usage
-from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.database.queries.current_payments import attach_later_statuses
+from tallystick.services.database.queries.customer_names import (
+    NamedCustomer,
+    NameSource,
+    list_claimed_names,
+    name_customer,
+)
 from tallystick.services.database.queries.customers import (
     BankCustomer,
-    find_hub_name,
     iter_customer_entries,
     load_customer,
 )
@@ -48,10 +52,27 @@ from tallystick.services.database.store.customer_payments import (
 )
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.database.tables.cases import CASES
+from tallystick.services.database.tables.customers import CUSTOMER_PAYMENTS
 from tallystick.services.database.view_models import AsOf, Balance, IndexedPayment, Usage
 from tallystick.services.database.visibility import Officer
-from tallystick.services.personal_data.identifiers import fold_text
-from tallystick.services.personal_data.vault import PersonId
+from tallystick.services.personal_data.holdings import (
+    END_MS,
+    read_account_holdings,
+    read_customer_holdings,
+)
+from tallystick.services.personal_data.identifiers import fold_text, normalize_account_number
+from tallystick.services.personal_data.name_index import (
+    find_namesakes,
+    read_identifiers,
+    search_names,
+)
+from tallystick.services.personal_data.name_spelling import derive_name_key
+from tallystick.services.personal_data.payee_directory import KIND as PAYEE_KIND
+from tallystick.services.personal_data.person_keys import NAMES
+from tallystick.services.personal_data.record_kinds import DataSubject
+from tallystick.services.personal_data.tables import LINKS
+from tallystick.services.personal_data.vault import PersonId, Vault
+from tallystick.services.sql.batches import batched
 
 PAGE_SIZE: Final = 25
 """Maximum length of a list of customers or payments."""
@@ -59,6 +80,7 @@ SUMMED_MAX: Final = 200
 """Number of payments from which the counterparties are summed."""
 RECENT_MAX: Final = 2_000
 """Number of transactions searched for part of a name. Encrypted names have no substring index."""
+_FOLDS: Final[Sequence[Callable[[str], str]]] = fold_text, derive_name_key
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +101,11 @@ class CustomerFile:
     cases: Sequence[CaseSummary]
     freeze: str | None
     """`in_force`, `pending`, or `partial` if some of the ledger accounts are not frozen."""
+    held_accounts: Sequence[HeldAccount]
+    other_names: Mapping[str, NameSource]
+    """Former names, and those that messages claim."""
+    namesakes: Sequence[NamedCustomer]
+    """Other accounts with the same name or customer number, which the bank has not joined."""
     as_of: AsOf
 
 
@@ -87,28 +114,17 @@ def require_customer(
 ) -> tuple[NamedCustomer, BankCustomer]:
     """Return a customer with their name, or raise `Refused(NOT_FOUND)`."""
     customer = load_customer(snapshot, bank, key)
-    names = (find_hub_name(snapshot, bank, person) for person in customer.people)
-    hub_name = next(filter(None, names), None)
-    own_accounts = (
-        {*customer.accounts, *list_pooled_accounts(snapshot, bank)} if customer.entries else ()
-    )
-    entries = [
-        entry for entry in customer.entries if entry.account in own_accounts and not entry.is_bank
-    ]
-    if not (hub_name or entries or customer.accounts):
+    if (named := name_customer(snapshot, customer)) is None:
         raise Refused(
             RejectReason.NOT_FOUND, "Your bank has no such customer, or has erased their data."
         )
-    known = [(entry.name, entry.iban or entry.number) for entry in entries] + [hub_name or ("", "")]
-    numbers = ", ".join(dict.fromkeys(number for _, number in known if number))
-    first_key = (*customer.accounts, *customer.people)[0]
-    return NamedCustomer(first_key, known[0][0] or numbers, numbers), customer
+    return named, customer
 
 
 def search_customers(
     snapshot: ReadSnapshot, officer: Officer, text: str, *, in_part: bool = False
 ) -> list[NamedCustomer]:
-    """Return the customers with this name, IBAN, account number or ledger account.
+    """Return the customers who have had this name, customer number, IBAN or other account.
 
     With `in_part`, also return recently active customers whose name or account has all its words.
     """
@@ -117,13 +133,45 @@ def search_customers(
     with suppress(Refused):
         keys.append(parse_account(text))
     people = vault.search_persons(text) if text else []
-    ids = (id_ for person in people for id_ in vault.get_ids_and_identifiers(person)[0])
-    words, recent = fold_text(text).split(), _iter_recent(snapshot, officer) if in_part else ()
-    similar = (key for key, name in recent if all(word in fold_text(name) for word in words))
+    ids = [id_ for person in people for id_ in vault.get_ids_and_identifiers(person)[0]]
+    keys += _iter_customer_keys(snapshot, vault, ids + search_names(vault, text))
+    holdings = read_account_holdings(snapshot.connection, keys) if in_part else ()
+    keys += [row.customer for row in holdings if row.is_stated and normalize_account_number(text)]
+    recent = _iter_recent(snapshot, officer) if in_part else ()
+    similar = (key for key, name in recent if _has_words(name, text))
+    return _name_customers(snapshot, officer.bank, chain(dict.fromkeys(keys), similar))
+
+
+def _has_words(name: str, text: str) -> bool:
+    """Return whether each word of a text is part of a name, as it is written or transliterated."""
+    return not text.strip() or any(
+        (words := fold(text).split()) and all(word in fold(name) for word in words)
+        for fold in _FOLDS
+    )
+
+
+def _iter_customer_keys(
+    snapshot: ReadSnapshot, vault: Vault, ids: Iterable[bytes]
+) -> Iterator[bytes]:
+    """Yield the possible customer keys of these ids. Most ids belong to counterparties."""
+    payer = CUSTOMER_PAYMENTS.c.person
+    for batch in batched(ids):
+        listed = select(LINKS.c.person).where(LINKS.c.person.in_(batch))
+        listed = listed.where(LINKS.c.kind + "" == PAYEE_KIND)  # not the index of all entries
+        query = listed.union(select(payer).where(payer.in_(batch)))
+        marks_by_id = read_identifiers(vault, snapshot.connection.scalars(query))
+        for id_, marks in sorted(marks_by_id.items()):
+            yield from (id_, *DataSubject((), tuple(marks)).accounts)
+
+
+def _name_customers(
+    snapshot: ReadSnapshot, bank: int, keys: Iterable[bytes]
+) -> list[NamedCustomer]:
+    """Return the first page of the customers that have these keys."""
     customers: dict[bytes, NamedCustomer] = {}
-    for key in chain(keys, ids, similar):
+    for key in keys:
         with suppress(Refused):
-            named, _ = require_customer(snapshot, officer.bank, key)
+            named, _ = require_customer(snapshot, bank, key)
             customers[named.id] = named
         if len(customers) == PAGE_SIZE:
             break
@@ -179,6 +227,7 @@ def load_customer_file(
         )
     hits, cases = _load_hits_and_cases(snapshot, officer, customer)
     settled = [entry for entry in entries if entry.status == Status.SETTLED]
+    freezes = read_freezes(snapshot, officer.bank)
     return CustomerFile(
         named=named,
         customer=customer,
@@ -197,15 +246,51 @@ def load_customer_file(
         limits=limits,
         hits=hits,
         cases=cases,
-        freeze=_read_freeze(snapshot, customer),
+        freeze=_read_freeze(snapshot, customer, freezes),
+        held_accounts=list_held_accounts(snapshot, customer, freezes),
+        other_names=_list_other_names(snapshot, named, customer),
+        namesakes=_list_namesakes(snapshot, named, customer),
         as_of=snapshot.as_of,
     )
 
 
-def _read_freeze(snapshot: ReadSnapshot, customer: BankCustomer) -> str | None:
-    if not (freezes := read_freezes(snapshot, customer.bank)):
+def _list_other_names(
+    snapshot: ReadSnapshot, named: NamedCustomer, customer: BankCustomer
+) -> dict[str, NameSource]:
+    listed = [(entry.name, NameSource.DIRECTORY) for entry in customer.entries if customer.id]
+    claims = list_claimed_names(snapshot, customer)
+    seen, names = {"", derive_name_key(named.name)}, dict[str, NameSource]()
+    for name, source in listed + [(claim.name, source) for claim, source in claims.items()]:
+        if (key := derive_name_key(name)) not in seen:
+            seen.add(key)
+            names[name] = source
+    return names
+
+
+def _list_namesakes(
+    snapshot: ReadSnapshot, named: NamedCustomer, customer: BankCustomer
+) -> list[NamedCustomer]:
+    """Return the namesakes, except those to whom the bank has given another customer number."""
+    vault = require_present(snapshot.vault, "customers require the vault")
+    own_ids = [customer.id] if customer.id else customer.people
+    names = set[str]().union(*read_identifiers(vault, own_ids, NAMES).values())
+    ids = set[bytes](find_namesakes(vault, sorted(names)[:SUMMED_MAX])).difference(customer.people)
+    if customer.holdings:
+        ids -= {row.customer for row in read_customer_holdings(snapshot.connection, ids)}
+        rows = read_account_holdings(snapshot.connection, ids)
+        ids -= {row.account for row in rows if row.is_stated}
+    namesakes = _name_customers(snapshot, customer.bank, _iter_customer_keys(snapshot, vault, ids))
+    return [namesake for namesake in namesakes if namesake.id != named.id]
+
+
+def _read_freeze(snapshot: ReadSnapshot, customer: BankCustomer, freezes: set[bytes]) -> str | None:
+    if not freezes:
         return None
     vault = require_present(snapshot.vault, "customers require the vault")
+    if customer.id:
+        state = read_freeze_state(snapshot, vault, customer.bank, PersonId(customer.id))
+        held = {account for account in customer.accounts if customer.has_held(account, END_MS)}
+        return "partial" if state == "in_force" and not held <= freezes else state
     states = {
         read_freeze_state(snapshot, vault, customer.bank, PersonId(person))
         for person in customer.people
@@ -220,20 +305,27 @@ def _read_freeze(snapshot: ReadSnapshot, customer: BankCustomer) -> str | None:
 def _load_hits_and_cases(
     snapshot: ReadSnapshot, officer: Officer, customer: BankCustomer
 ) -> tuple[Sequence[AlertView], Sequence[CaseSummary]]:
-    def find_rows(table: Table, *columns: str) -> set[Any]:
+    def find_rows(table: Table, time: str, *columns: str) -> set[Any]:
         """Return the customer's rows. A condition on the bank could select the wrong index."""
         keys = {
             name: customer.accounts if name == "account" else customer.people for name in columns
         }
         conditions = [table.c[name].in_(values) for name, values in keys.items() if values]
         rows = snapshot.connection.execute(select(table).where(or_(*conditions)))
-        return {row for row in rows if row.bank == officer.bank}
+        return {
+            row
+            for row in rows
+            if row.bank == officer.bank
+            if any(customer.has_held(getattr(row, name), getattr(row, time)) for name in columns)
+        }
 
-    alerts = sorted(find_rows(ALERTS, "account", "person", "customer"), key=lambda row: row.number)
+    alerts = sorted(
+        find_rows(ALERTS, "raised_ms", "account", "person", "customer"), key=lambda row: row.number
+    )
     screened = [row for row in alerts if row.source == AlertSource.SANCTIONS]
     details = decrypt_alert_details(snapshot.vault, screened)
     newest = {detail.hit: row for row, detail in zip(screened, details, strict=True) if detail}
-    numbers = {row.number for row in find_rows(CASES, "account", "person")}
+    numbers = {row.number for row in find_rows(CASES, "opened_ms", "account", "person")}
     numbers.update(row.case_number for row in alerts if row.case_number)
     if not (numbers or newest):
         return (), ()

@@ -10,7 +10,8 @@ from tallystick.common.errors import require_present
 from tallystick.contracts.aml.profile import STOPS_DEBITS
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.compliance.restrictions import list_active_restrictions
-from tallystick.services.compliance.screening.hits import Hit, load_hits
+from tallystick.services.compliance.screening.freeze_scope import list_covered_ledger_accounts
+from tallystick.services.compliance.screening.hits import FROZEN_CUSTOMER, Hit, load_hits
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.database.queries.filters import LIMIT_MAX
 from tallystick.services.database.queries.name_lookup import load_parties_by_account
@@ -49,6 +50,8 @@ def list_accounts_to_freeze(
     entries = payee_directory.find_entries(snapshot.connection, vault, bank, marks)
     accounts = {bytes(entry.payee.account) for group in entries.values() for entry in group}
     accounts.update(filter(None, [hit.party.account]))
+    if hit.party.role == FROZEN_CUSTOMER:
+        accounts |= list_covered_ledger_accounts(snapshot.connection, vault, bank, hit)
     parties = load_parties_by_account(snapshot, accounts - list_pooled_accounts(snapshot, bank))
     return sorted(account for account, party in parties.items() if party.participant == bank)
 

@@ -21,6 +21,10 @@ from tallystick.services.database.queries.payee_names import attach_payee_names
 from tallystick.services.database.queries.periods import find_first_position_from, find_height_at
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.visibility import Viewer
+from tallystick.services.personal_data.name_index import read_identifiers
+from tallystick.services.personal_data.name_spelling import derive_name_key
+from tallystick.services.personal_data.person_keys import NAMES
+from tallystick.services.sql.batches import batched
 
 ENTRIES_MAX: Final = 5_000
 """Maximum number of entries summed per case. The newest are used."""
@@ -69,16 +73,19 @@ def summarize_flows(
     rows: Sequence[CustomerEntry],
     alerted_positions: Collection[int] = (),
 ) -> tuple[AssetFlow, ...]:
-    """Sum settled payments, given newest first, by asset, direction and counterparty."""
+    """Sum settled payments, given newest first, by asset, direction and counterparty.
+
+    Different names on one account are different counterparties.
+    """
     groups = defaultdict[tuple[int, bool], dict[object, list[CustomerEntry]]](dict)
     internal_totals: dict[int, int] = defaultdict(int)
+    name_keys = _read_name_keys(snapshot, viewer, rows)
     for row in rows:
         if row.is_internal:
             internal_totals[row.asset] += row.amount_minor
         else:
-            groups[row.asset, row.is_incoming].setdefault(row.counterparty or row.other, []).append(
-                row
-            )
+            key = row.counterparty or row.other, name_keys.get(row)
+            groups[row.asset, row.is_incoming].setdefault(key, []).append(row)
 
     def summarize(asset: int, is_incoming: bool) -> tuple[Counterparty, ...]:
         entries = groups[asset, is_incoming].values()
@@ -89,6 +96,24 @@ def summarize_flows(
         for number, asset in assets_by_number(snapshot, (row.asset for row in rows)).items()
     ]
     return tuple(sorted(flows, key=_count_payments, reverse=True))
+
+
+def _read_name_keys(
+    snapshot: ReadSnapshot, viewer: Viewer, rows: Sequence[CustomerEntry]
+) -> dict[CustomerEntry, str]:
+    """Return the name key of each payment's counterparty, if their account has several names."""
+    if snapshot.vault is None:
+        return {}
+    ids = {row.counterparty for row in rows if row.counterparty}
+    names = read_identifiers(snapshot.vault, ids, NAMES)
+    name_keys = {}
+    for batch in batched(row for row in rows if len(names[row.counterparty or b""]) > 1):
+        payments = load_payments_at(snapshot, viewer, {row.position for row in batch})
+        for row in batch:
+            if (payment := payments.get(row.position)) and (message := payment.message):
+                party = message.debtor if row.is_incoming else message.creditor
+                name_keys[row] = derive_name_key(party.name)
+    return name_keys
 
 
 def _count_payments(flow: AssetFlow) -> int:

@@ -42,15 +42,18 @@ from tallystick.services.compliance.cases.views import (
     CaseSummary,
     CustomerAccount,
     MoneyFlow,
-    NamedCustomer,
 )
 from tallystick.services.compliance.holds import load_final_outcomes, load_payments_at
 from tallystick.services.compliance.screening.hits import HitState, load_hits
 from tallystick.services.database.queries.account_history import read_balances
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.database.queries.customer_names import (
+    NamedCustomer,
+    NameSource,
+    find_customer_name,
+)
 from tallystick.services.database.queries.customers import (
     BankCustomer,
-    find_hub_name,
     list_customer_accounts,
     load_customer,
 )
@@ -263,21 +266,18 @@ def _load_case_customers(
     query = query.group_by(*pairs).order_by(func.min(ALERTS.c.number))
     for number, person in snapshot.connection.execute(query):
         people[number].append(person)
-    customers = {
-        number: tuple(
-            NamedCustomer(person, name.name or name.account, name.account)
-            for person in dict.fromkeys(ids)
-            if person and (name := find_hub_name(snapshot, bank, person))
-        )
-        for number, ids in people.items()
-    }
+    customers: dict[int, tuple[NamedCustomer, ...]] = {}
     for row in rows:
+        ids = dict.fromkeys(filter(None, people.get(row.number, ())))
+        names = (find_customer_name(snapshot, bank, person, row.opened_ms) for person in ids)
+        customers[row.number] = tuple(dict.fromkeys(filter(None, names)))
         if (
             (party := parties.get(row.account))
             and party.participant == bank
             and row.account not in pooled
         ):
-            customers[row.number] = (NamedCustomer(party.account, party.name),)
+            source = NameSource.DIRECTORY if party.name else None
+            customers[row.number] = (NamedCustomer(party.account, party.name, "", source),)
     return customers
 
 

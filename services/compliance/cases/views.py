@@ -18,6 +18,7 @@ from tallystick.services.compliance.screening.lists import ListVersion
 from tallystick.services.compliance.screening.stopped_payments import PaymentState
 from tallystick.services.database.cursor import LedgerPosition
 from tallystick.services.database.payment_messages import MessageParty
+from tallystick.services.database.queries.customer_names import NamedCustomer
 from tallystick.services.database.view_models import AsOf, Asset, Balance, IndexedPayment, Party
 
 
@@ -85,15 +86,6 @@ class AlertCount:
     source: AlertSource
     title: str
     alerts: int
-
-
-@dataclass(frozen=True, slots=True)
-class NamedCustomer:
-    """One of the bank's customers. `id` is their key (`queries.customers`)."""
-
-    id: bytes
-    name: str
-    hub_account: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ from typing import Final
 from sqlalchemy import ColumnElement, Connection, delete, func, select
 
 from tallystick.services.compliance.screening import requests as screening_requests
+from tallystick.services.compliance.screening.freeze_scope import find_freeze_subjects
 from tallystick.services.compliance.screening.hits import (
     ANY_ACCOUNT,
     load_hits_for_people,
@@ -27,7 +28,9 @@ from tallystick.services.sql.batches import batched
 from tallystick.services.sql.changes import Topic, change_rows
 
 
-def _list_retention_records(connection: Connection, _: Vault, subject: DataSubject) -> list[Record]:
+def _list_retention_records(
+    connection: Connection, vault: Vault, subject: DataSubject
+) -> list[Record]:
     """Return the time of each hit or its decision, at which its retention period starts.
 
     A payment that is held back is an open record of everyone that its message or its hits name,
@@ -38,6 +41,10 @@ def _list_retention_records(connection: Connection, _: Vault, subject: DataSubje
     time = func.coalesce(HITS.c.decided_ms, HITS.c.found_ms)
     query = select(time, is_frozen).where(HITS.c.person.in_(subject.ids)).order_by(time)
     records = [Record(row[0], {}, is_open=bool(row[1])) for row in connection.execute(query)]
+    subjects = find_freeze_subjects(connection, vault, None, subject.ids).values()
+    for batch in batched(set[bytes]().union(*subjects).difference(subject.ids)):
+        freezes = select(HITS.c.found_ms).where(is_frozen, HITS.c.person.in_(batch))
+        records += [Record(found_ms, {}, is_open=True) for found_ms in connection.scalars(freezes)]
     held = select(STOPPED.c.stopped_ms).where(
         STOPPED.c.account != STOPPED.c.payer, STOPPED.c.state.not_in((*FINAL_STATES, "return_sent"))
     )

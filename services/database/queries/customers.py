@@ -2,14 +2,15 @@
 
 A customer has ledger accounts, or accounts at the bank's payment hub, or both. The hub's payments
 pass through an account that many customers share, so only `customer_payments` says whose they are.
-A customer's key is one of their ledger accounts, or the vault's id for one of their hub accounts.
+A customer's key is one of their ledger accounts, or the vault's id for their customer number or for
+one of their hub accounts.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from heapq import merge
 from typing import Any, Final, NamedTuple
 
-from sqlalchemy import ColumnElement, Select, select, tuple_
+from sqlalchemy import ColumnElement, Select, func, or_, select, true, tuple_
 
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, Cause, Status
@@ -33,23 +34,24 @@ from tallystick.services.database.queries.periods import (
 from tallystick.services.database.queries.row_mapping import fetch_hold_outcomes
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.store.customer_payments import (
-    CustomerName,
-    CustomerPayment,
-    decrypt_customer_name,
     load_customer_payments,
 )
 from tallystick.services.database.tables.customers import CUSTOMER_PAYMENTS
 from tallystick.services.database.tables.ledger import NO_ASSET, id_suffix
+from tallystick.services.personal_data.holdings import (
+    END_MS,
+    Holding,
+    read_account_holdings,
+    read_customer_holdings,
+)
 from tallystick.services.personal_data.identifiers import ACCOUNT, NAME, ledger_account_identifier
-from tallystick.services.personal_data.payee_directory import find_entries
+from tallystick.services.personal_data.payee_directory import fetch_entries, find_entries
 from tallystick.services.personal_data.payee_entry import Payee
 from tallystick.services.personal_data.person_keys import ID_BYTES
+from tallystick.services.personal_data.vault import Vault
 
 PENDING_MS_MAX: Final = 14 * DAY_MS
 """The longest that a gateway's payment can wait for an approval, and then on the ledger."""
-END_MS: Final = 2**62
-NAMES_MAX: Final = 50
-"""The number of a customer's newest payments that are searched for their name."""
 BATCH_SIZES: Final = 200, 500
 """The number of rows in the first read of an index range, and in each later one."""
 
@@ -63,6 +65,24 @@ class BankCustomer(NamedTuple):
     """The vault's ids for the customer's hub accounts, and then for their ledger accounts."""
     entries: tuple[Payee, ...] = ()
     """The customer's entries in the payee directory."""
+    id: bytes | None = None
+    """The id of the customer number, which also starts `people`. Without one, the bank knows only
+    the accounts, and not who is behind them.
+    """
+    holdings: tuple[Holding, ...] = ()
+    """The customer's holdings, or without an `id`, those that the bank states for the account."""
+
+    def list_periods(self, key: bytes) -> list[tuple[int, int]]:
+        """Return when one of `people` or `accounts` was the customer's."""
+        rows = self.holdings if self.id else ()
+        periods = [row.period_ms for row in rows if row.account == key and row.is_stated]
+        return periods or [(0, END_MS)]
+
+    def has_held(self, key: bytes | None, time_ms: int) -> bool:
+        """Return whether an id or a ledger account was the customer's at a time."""
+        if key is None or key not in self.people + self.accounts:
+            return False
+        return any(first <= time_ms <= last for first, last in self.list_periods(key))
 
 
 class CustomerEntry(NamedTuple):
@@ -107,7 +127,46 @@ def list_customer_accounts(snapshot: ReadSnapshot, account: bytes) -> tuple[byte
 
 
 def load_customer(snapshot: ReadSnapshot, bank: int, key: bytes) -> BankCustomer:
-    """Return the customer with this key. Only the bank's own directory and links join accounts."""
+    """Return the customer with this key. Only the bank's own directory and links join accounts.
+
+    An account stands for its holder only if nobody else has held it.
+    """
+    connection = snapshot.connection
+    holders = [row for row in read_account_holdings(connection, [key]) if row.bank == bank]
+    holders = [row for row in holders if row.is_stated]
+    customer_id = holders[0].customer if _has_one_holder(snapshot, key, holders) else key
+    rows = [row for row in read_customer_holdings(connection, [customer_id]) if row.bank == bank]
+    if rows and snapshot.vault:
+        return _load_holder(snapshot, snapshot.vault, rows)
+    return _load_account(snapshot, bank, key)._replace(holdings=tuple(holders))
+
+
+def _has_one_holder(snapshot: ReadSnapshot, key: bytes, rows: Sequence[Holding]) -> bool:
+    if len({row.customer for row in rows}) != 1 or not any(row.is_current for row in rows):
+        return False
+    query = select(func.min(CUSTOMER_PAYMENTS.c.time_ms)).where(CUSTOMER_PAYMENTS.c.person == key)
+    first_ms = snapshot.connection.scalar(query)
+    return first_ms is None or any(row.covers(first_ms) for row in rows)
+
+
+def _load_holder(snapshot: ReadSnapshot, vault: Vault, rows: Sequence[Holding]) -> BankCustomer:
+    """Return the customer who has these holdings. Their current entries come first."""
+    bank, customer_id = rows[0].bank, rows[0].customer
+    keys = sorted({row.account for row in rows if row.is_stated})
+    people = [key for key in keys if len(key) == ID_BYTES]
+    accounts = set(keys).difference(people)
+    for account in accounts & {row.account for row in rows if row.is_current}:
+        accounts.update(list_customer_accounts(snapshot, account))
+    accounts -= list_pooled_accounts(snapshot, bank)
+    entries = fetch_entries(snapshot.connection, vault, list({row.entry for row in rows}))
+    entries.sort(key=lambda entry: (entry.ended_ms is None, entry.id), reverse=True)
+    payees = tuple(entry.payee for entry in entries)
+    return BankCustomer(
+        bank, tuple(sorted(accounts)), (customer_id, *people), payees, customer_id, tuple(rows)
+    )
+
+
+def _load_account(snapshot: ReadSnapshot, bank: int, key: bytes) -> BankCustomer:
     vault, is_person = snapshot.vault, len(key) == ID_BYTES
 
     def find_payees(marks: Collection[str]) -> list[Payee]:
@@ -129,20 +188,6 @@ def load_customer(snapshot: ReadSnapshot, bank: int, key: bytes) -> BankCustomer
     return BankCustomer(bank, accounts, tuple(people), tuple(payees))
 
 
-def find_hub_name(snapshot: ReadSnapshot, bank: int, person: bytes) -> CustomerName | None:
-    """Return a hub customer's name and account, or None if the person has no payment as one.
-
-    Another bank wrote the name in an incoming message, so a recent outgoing one is preferred.
-    """
-    query = select(CUSTOMER_PAYMENTS).filter_by(person=person, bank=bank)
-    query = query.order_by(CUSTOMER_PAYMENTS.c.time_ms.desc()).limit(NAMES_MAX)
-    rows = snapshot.connection.execute(query).all()
-    if not rows or snapshot.vault is None:
-        return None
-    row = min(rows, key=lambda row: row.sender is not None)
-    return decrypt_customer_name(snapshot.vault, CustomerPayment(*row))
-
-
 def iter_customer_entries(
     snapshot: ReadSnapshot,
     customer: BankCustomer,
@@ -158,9 +203,14 @@ def iter_customer_entries(
     """
     first_ms, last_ms = hub_period_ms or period_ms
     columns = CUSTOMER_PAYMENTS.c
-    ranges = [columns.person == person for person in customer.people]
+
+    def is_held(key: bytes) -> ColumnElement[bool]:
+        periods = (columns.time_ms.between(*period) for period in customer.list_periods(key))
+        return or_(*periods) if customer.id else true()
+
+    ranges = [(columns.person == person) & is_held(person) for person in customer.people]
     ranges += [
-        (columns.account == account) & columns.person.not_in(customer.people)
+        (columns.account == account) & columns.person.not_in(customer.people) & is_held(account)
         for account in customer.accounts
     ]
     query = select(*columns["id", "payer", "sender", "amount_minor", "time_ms", "counterparty"])
@@ -179,11 +229,18 @@ def iter_customer_entries(
         )
         scope = entries.position >= find_first_position_from(snapshot, period_ms[0])
         scope = scope & payer_entry_condition(snapshot) if only_outgoing else scope
-        for account in own:
+        for key, account in zip(customer.accounts, own, strict=True):
             for asset in sorted({*list_assets_with_entries(snapshot, account)} - {NO_ASSET}):
                 condition = scope & (entries.account == account) & (entries.asset == asset)
-                sources.append(_iter_ledger_entries(snapshot, customer.bank, condition, last, own))
+                rows = _iter_ledger_entries(snapshot, customer.bank, condition, last, own)
+                sources.append(_select_held(customer, key, rows))
     return merge(*sources, key=lambda entry: -entry.time_ms)
+
+
+def _select_held(
+    customer: BankCustomer, account: bytes, entries: Iterator[CustomerEntry]
+) -> Iterator[CustomerEntry]:
+    return (entry for entry in entries if customer.has_held(account, entry.time_ms))
 
 
 def _iter_batches(

@@ -12,10 +12,20 @@ from sqlalchemy import Connection, bindparam, delete, select, tuple_, update
 from sqlalchemy.dialects import postgresql, sqlite
 
 from tallystick.services.database.tables.customers import CUSTOMER_LIMITS, CUSTOMER_PAYMENTS
-from tallystick.services.personal_data.record_kinds import DataSubject, Record, RecordKind
+from tallystick.services.personal_data.identifiers import name_identifier
+from tallystick.services.personal_data.name_index import read_identifiers
+from tallystick.services.personal_data.record_kinds import (
+    DataSubject,
+    Record,
+    RecordKind,
+    list_payment_uetrs,
+    record_identifier,
+)
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched
 
+_KIND: Final = "customer-payment"
+_ID_BYTES: Final = 32
 _COLUMNS: Final = CUSTOMER_PAYMENTS.c
 
 
@@ -133,6 +143,7 @@ def _iter_subject_records(
     connection: Connection, vault: Vault, subject: DataSubject
 ) -> Iterator[Record]:
     """Yield a customer's payments. The results of limits are omitted, like all AML findings."""
+    marks = read_identifiers(vault, subject.ids)
     query = select(CUSTOMER_PAYMENTS).where(_COLUMNS.person.in_(subject.ids))
     for row in connection.execute(query.order_by(_COLUMNS.time_ms, _COLUMNS.id)).all():
         payment = CustomerPayment(*row)
@@ -143,7 +154,14 @@ def _iter_subject_records(
                 "asset": payment.asset,
                 "amount_minor": str(payment.amount_minor),
             }
-            yield Record(payment.time_ms, fields | customer._asdict())
+            name = customer.name and name_identifier(customer.name)
+            yield Record(
+                payment.time_ms,
+                fields | customer._asdict(),
+                link=record_identifier(_KIND, payment.id + payment.payer),
+                parties=tuple((mark, name) for mark in marks[row.person]),
+                payments=list_payment_uetrs(payment.id),
+            )
 
 
 def _erase_subject(connection: Connection, subject: DataSubject) -> int:
@@ -154,6 +172,10 @@ def _erase_subject(connection: Connection, subject: DataSubject) -> int:
     personal_fields = CustomerPayment._field_defaults | {"sealed": b""}
     is_customer = _COLUMNS.person.in_(subject.ids)
     count = connection.execute(statement.where(is_customer).values(personal_fields)).rowcount
+    for kind, key in subject.records:
+        if kind == _KIND:
+            one_row = statement.filter_by(id=key[:_ID_BYTES], payer=key[_ID_BYTES:])
+            count += connection.execute(one_row.values(personal_fields)).rowcount
     for name, values in (("counterparty", subject.ids), ("account", subject.accounts)):
         connection.execute(statement.where(_COLUMNS[name].in_(values)).values({name: None}))
     connection.execute(delete(CUSTOMER_LIMITS).where(CUSTOMER_LIMITS.c.person.in_(subject.ids)))

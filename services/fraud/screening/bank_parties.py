@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from sqlalchemy import Connection, func, select
 
 from tallystick.services.compliance.cases.freezes import read_credit_freezes
+from tallystick.services.compliance.screening.freeze_scope import find_freeze_subjects
 from tallystick.services.compliance.screening.hits import (
     ANY_ACCOUNT,
     BlockedPayment,
@@ -32,6 +33,7 @@ from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.fraud.screening.account_holders import AccountHolders
 from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.account_links import LinkedIds
+from tallystick.services.personal_data.holdings import read_account_holdings
 from tallystick.services.personal_data.identifiers import (
     NUMBER_MARK,
     iter_same_accounts,
@@ -133,7 +135,9 @@ def read_payment_parties(
         restricted.pop(account, None)
     if freezes or restricted:
         marks = {mark for mark in identifiers if mark.startswith(_ACCOUNT_MARKS)}
-        linked = vault.find_linked_ids(marks) if is_incoming else {}  # or else the gateway does it
+        # The gateway has already checked the debtor of an outgoing message.
+        linked = find_freeze_subjects(connection, vault, bank, marks) if is_incoming else {}
+        linked |= _find_ledger_freezes(connection, vault, bank, accounts) if freezes else {}
         for mark, party in _iter_frozen_parties(identifiers, linked, freezes, restricted):
             parties_by_identifier[mark].append(party)
     results = []
@@ -152,6 +156,15 @@ def read_payment_parties(
         unique_parties = dict.fromkeys([*directory_parties, *message_parties])
         results.append(list(unique_parties))
     return results
+
+
+def _find_ledger_freezes(
+    connection: Connection, vault: Vault, bank: int, accounts: Collection[bytes]
+) -> LinkedIds:
+    """Return who is frozen among the holders of these ledger accounts, by account identifier."""
+    held = {row.account for row in read_account_holdings(connection, accounts)}
+    subjects = find_freeze_subjects(connection, vault, bank, held) if held else {}
+    return {ledger_account_identifier(account): subjects[account] - {account} for account in held}
 
 
 def _list_marks(parties: Sequence[ScreenedParty]) -> list[str]:

@@ -10,22 +10,17 @@ from msgspec import Struct
 
 from tallystick.services.fraud.screening import vocabulary
 from tallystick.services.fraud.screening.abbreviations import find_full_forms
+from tallystick.services.personal_data.name_spelling import fold_character, romanize_word
 
 CHARACTERS_MAX: Final = 350
 """Only this many characters of a name are compared. It is the length of OFAC's name field."""
 PERSON_WORDS_MAX: Final = 4
 """A name without a comma is also read with its last word first, if it has at most this many."""
 
-_LOOKALIKES: Final = str.maketrans(vocabulary.LOOKALIKES)
-_ROMANIZATION: Final = str.maketrans(vocabulary.ROMANIZATION)
 _LEGAL_PHRASE: Final = re.compile(rf"\b(?:{'|'.join(vocabulary.LEGAL_PHRASES)})\b")
 _DOTTED: Final = re.compile(r"\b(?:[a-z]\.){1,5}[a-z]\b")
 _SOUND: Final = re.compile("|".join(vocabulary.SOUNDS))
 _REPEATED: Final = re.compile(r"(\D)(?=\1)")
-_LATIN: Final = re.compile("[a-z]")
-_APOSTROPHES: Final = "'`´‘’ʻʼʾʿ"
-_FIRST_INDIC: Final = "\u0900"
-"""Combining marks below this character are accents. Most marks above it are vowels."""
 _COMMA: Final = ","
 _BREAK: Final = "|"
 """Stands for a dash, a bracket or a legal form, after which a branch or an address may follow."""
@@ -119,7 +114,7 @@ def _clean_text(text: str) -> str:
     folded = unicodedata.normalize("NFKD", text).casefold()
     cleaned = "".join(map(_clean_character, _BREAK_PUNCTUATION.sub(_BREAK, folded)))
     if not cleaned.isascii():
-        cleaned = " ".join(map(_romanize_word, cleaned.split()))
+        cleaned = " ".join(map(romanize_word, cleaned.split()))
     return " ".join(_DOTTED.sub(_join_dotted_legal_form, cleaned).replace(".", " ").split())
 
 
@@ -146,16 +141,7 @@ def _clean_character(character: str) -> str:
     """Return the character, a space if it separates words, or nothing if it is insignificant."""
     if character in (_COMMA, _BREAK):
         return f" {character} "
-    category = unicodedata.category(character)
-    is_accent = category[0] == "M" and character < _FIRST_INDIC
-    if is_accent or category == "Cf" or character in _APOSTROPHES:
-        return ""
-    return character if category[0] in "LNM" or character == "." else " "
-
-
-def _romanize_word(word: str) -> str:
-    """Romanize a word. Within a Latin word, a foreign letter stands for the one it resembles."""
-    return (word.translate(_LOOKALIKES) if _LATIN.search(word) else word).translate(_ROMANIZATION)
+    return character if character == "." else fold_character(character)
 
 
 def _join_dotted_legal_form(match: re.Match[str]) -> str:

@@ -100,18 +100,6 @@ NUMBERS: Final = _parse_mapping("""
     thirty=30 forty=40 fourty=40 fifty=50 sixty=60 seventy=70 eighty=80 ninety=90
 """)
 
-ROMANIZATION: Final = _parse_mapping("""
-    æ=ae œ=oe ø=o đ=d ð=d þ=th ł=l ı=i ħ=h ə=e
-    а=a б=b в=v г=g д=d е=e ж=zh з=z и=i к=k л=l м=m н=n о=o п=p р=r с=s т=t у=u ф=f х=kh ц=ts
-    ч=ch ш=sh щ=shch ъ= ы=y ь= э=e ю=yu я=ya і=i є=ye ґ=g ј=j љ=lj њ=nj ћ=c ђ=dj џ=dz ѕ=dz
-    ә=a ғ=g қ=k ң=n ө=o ұ=u ү=u һ=h ҳ=h ҷ=j
-    α=a β=v γ=g δ=d ε=e ζ=z η=i θ=th ι=i κ=k λ=l μ=m ν=n ξ=x ο=o π=p ρ=r σ=s τ=t υ=y φ=f χ=ch
-    ψ=ps ω=o
-    ی=ي ى=ي ک=ك ة=ه ـ=
-""")
-"""Latin spellings of Cyrillic, Greek and special Latin letters, and one form per Arabic letter."""
-LOOKALIKES: Final = _parse_mapping("в=b н=h р=p с=c у=y х=x ѕ=s β=b η=h ν=n ρ=p χ=x")
-"""Letters that resemble a Latin letter other than their romanization, in lower or upper case."""
 SOUNDS: Final = _parse_mapping("""
     shch=sh sch=sh tch=ch dzh=i dj=i kh=h gh=g ph=f th=t dh=d ck=k tz=s ts=s ou=u oo=u ee=i
     ae=a oe=o ue=u q=k w=v y=i j=i z=s x=ks

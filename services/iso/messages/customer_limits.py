@@ -97,6 +97,12 @@ class LimitTable:
         matches = (self.limits.get((asset, identifier)) for identifier in (*identifiers, ""))
         return next(filter(None, matches), None)
 
+    def find_all(self, asset: str, identifiers: Iterable[str]) -> list[Limit]:
+        """Return the limits of all of these identifiers, or the default if they have none."""
+        own = [limit for mark in identifiers if (limit := self.limits.get((asset, mark)))]
+        default = self.limits.get((asset, ""))
+        return own or ([default] if default else [])
+
     def _report(self, index: int, name: str, message: str) -> None:
         self.errors.append((f"customer_limit[{index}].{name}", message))
 

@@ -31,11 +31,13 @@ from tallystick.network.iso20022.values import (
 from tallystick.services.iso.messages.transaction_ids import list_uetrs
 from tallystick.services.personal_data.identifiers import (
     ANYBODY,
+    NAME,
     account_number_identifier,
     iban_identifier,
     name_identifier,
 )
 from tallystick.services.personal_data.payee_entry import compact_iban
+from tallystick.services.personal_data.record_kinds import Record, list_payment_uetrs
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 SubjectsByUetr = Mapping[str, Sequence[PersonId]]
@@ -95,6 +97,19 @@ def referenced_uetrs(content: Content) -> list[str]:
         case _:
             return []
     return [uetr for original in originals for uetr in list_uetrs(original)]
+
+
+def attribute_record(record: Record, payment_id: bytes, content: Content | None) -> Record:
+    """Return a message's record with the parties and payments that tell whose it is."""
+    if content is None:
+        return record
+    parties = tuple(
+        (marks[-1], marks[0] if marks[1:] else "")
+        for marks in _extract_party_identifiers(content)
+        if not marks[-1].startswith(NAME)
+    )
+    payments = list_payment_uetrs(payment_id).union(referenced_uetrs(content))
+    return replace(record, parties=parties, payments=payments)
 
 
 def bank_identifier(agent: Agent | None) -> str:

@@ -3,13 +3,17 @@
 A payment counts from this check until it has a final rejection, so payments in flight cannot evade
 a limit together. Each result is stored, and stays the same when the payment is processed again.
 
+A payment must keep the limits of its account, and also those of each holder over all their
+accounts. Importing customer numbers therefore never raises a limit.
+
 The gateway rejects a payment itself. For a hold it only stores the result, which the fraud service
 attests like the match of a monitoring rule. The ledger then holds the payment for a reviewer.
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cache
 from typing import Final, NamedTuple
 
 import structlog
@@ -36,9 +40,15 @@ from tallystick.services.iso.messages.payment_status import (
     Verdict,
     gateway_rejection_status,
 )
-from tallystick.services.iso.store.customers import add_other_spellings, identify_customers
+from tallystick.services.iso.store.customers import (
+    IdentifiedPayment,
+    add_other_spellings,
+    identify_customers,
+)
+from tallystick.services.iso.store.holder_accounts import AccountGroup, load_holder_accounts
 from tallystick.services.iso.store.limit_usage import sum_hub_payments, sum_ledger_payments
 from tallystick.services.personal_data.identifiers import NUMBER_MARK, ledger_account_identifier
+from tallystick.services.personal_data.person_keys import ID_BYTES
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.batches import batched
 
@@ -48,6 +58,9 @@ OVER_LIMIT: Final = gateway_rejection_status(
 """It states neither the limit nor the customer's total."""
 _HOLD_ACTION: Final = 2
 """The weakest `LimitRow.action` that stops a payment."""
+
+_Totals = Counter[tuple[bytes | None, bytes | None, str]]
+"""What was paid in the last 24 hours, by person, ledger account and asset."""
 
 log = structlog.get_logger("iso")
 
@@ -63,18 +76,21 @@ class OutgoingPayment(NamedTuple):
     may_hold: bool
 
 
+class _AppliedLimit(NamedTuple):
+    """A limit, with the accounts that share it."""
+
+    limit: Limit
+    group: AccountGroup
+    ledger_minor: int
+    """What the group's ledger accounts have paid in the last 24 hours."""
+
+
 class _Candidate(NamedTuple):
     """A new payment, with what its check needs from the ledger's tables."""
 
     payment: CustomerPayment
-    limit: Limit | None
     exponent: int
-    accounts: tuple[bytes, ...]
-    """The customer's ledger accounts."""
-    ledger_minor: int
-    """What those accounts have paid in the last 24 hours."""
-    people: tuple[bytes | None, ...]
-    """The customer's ids. An account has one for each way in which it is written."""
+    limits: Sequence[_AppliedLimit]
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,30 +175,58 @@ class CustomerCheck:
             for id_, message, amount, *_ in payments
         ]
         identified = identify_customers(snapshot, self.vault, self.own_agent, drafts)
-        owners: dict[str, bytes] = {}
+        limits: Sequence[Sequence[_AppliedLimit]] = [()] * len(identified)
         if identified and self.limits.limits:
             owners = add_other_spellings(snapshot, self.vault, self.bank, identified)
-        linked: dict[bytes | None, tuple[bytes, ...]] = {None: ()}
-        ledger_totals: dict[tuple[tuple[bytes, ...], str], int] = {}
-        candidates = []
-        for payment, (row, identifiers) in zip(payments, identified, strict=True):
-            if row.account is not None and row.account not in linked and self.limits.limits:
-                customer = find_customer(snapshot, self._viewer, row.account)
-                linked[row.account] = customer.accounts if customer else (row.account,)
-            accounts = linked.get(row.account, ())
+            limits = self._find_limits(snapshot, identified, owners, now_ms)
+        return [
+            _Candidate(row, payment.exponent, applied)
+            for payment, (row, _), applied in zip(payments, identified, limits, strict=True)
+        ]
+
+    def _find_limits(
+        self,
+        snapshot: ReadSnapshot,
+        payments: Sequence[IdentifiedPayment],
+        owners: Mapping[str, bytes],
+        now_ms: int,
+    ) -> list[list[_AppliedLimit]]:
+        """Return the limits of each payment's account, and then those of its holders."""
+
+        @cache
+        def list_linked_accounts(account: bytes) -> tuple[bytes, ...]:
+            customer = find_customer(snapshot, self._viewer, account)
+            return customer.accounts if customer else (account,)
+
+        @cache
+        def apply_limit(limit: Limit, group: AccountGroup) -> _AppliedLimit:
+            if not group.accounts or limit.per_day is None:
+                return _AppliedLimit(limit, group, 0)
+            total = sum_ledger_payments(snapshot, group.accounts, limit.asset, now_ms - DAY_MS)
+            return _AppliedLimit(limit, group, total)
+
+        groups = []
+        for row, identifiers in payments:
+            accounts = list_linked_accounts(row.account) if row.account else ()
             marks = (*identifiers, *map(ledger_account_identifier, accounts))
-            limit = None if row.person is None else self.limits.find(row.asset, marks)
-            key = accounts, row.asset
-            if accounts and limit and limit.per_day is not None and key not in ledger_totals:
-                ledger_totals[key] = sum_ledger_payments(snapshot, *key, now_ms - DAY_MS)
-            ledger_minor = ledger_totals.get(key, 0)
-            people: tuple[bytes | None, ...] = (row.person, *filter(None, map(owners.get, marks)))
-            if limit and row.person and any(mark.startswith(NUMBER_MARK) for mark in marks):
+            people: tuple[bytes, ...] = tuple(filter(None, (row.person, *map(owners.get, marks))))
+            if row.person and any(mark.startswith(NUMBER_MARK) for mark in marks):
                 people += self.vault.get_ids_and_identifiers(row.person)[0]
-            candidates.append(
-                _Candidate(row, limit, payment.exponent, accounts, ledger_minor, people)
+            groups.append(AccountGroup(people, accounts, marks))
+        keys = {key for group in groups for key in group.people + group.accounts}
+        holders = load_holder_accounts(snapshot, self.vault, self.bank, now_ms, keys)
+        results = []
+        for (row, _), own in zip(payments, groups, strict=True):
+            own_limit = self.limits.find(row.asset, own.identifiers) if row.person else None
+            applied = [apply_limit(own_limit, own)] if own_limit else []
+            applied += (
+                apply_limit(limit, group)
+                for key in own.people + own.accounts
+                for group in holders.get(key, ())
+                for limit in self.limits.find_all(row.asset, group.identifiers)
             )
-        return candidates
+            results.append(list(dict.fromkeys(applied)))
+        return results
 
     def _does_ledger_hold(self, snapshot: ReadSnapshot, payer: bytes, asset: str) -> bool:
         """Return whether the bank's ledger rules stop a payment both if the fraud service asks for
@@ -202,42 +246,55 @@ def _apply_limits(
     connection: Connection, candidates: Sequence[_Candidate], holdable_ids: Collection[bytes]
 ) -> dict[bytes, str | None]:
     """Check and store the payments in order, and return the action for each, by id."""
-    if is_limited := any(item.limit for item in candidates):
+    if is_limited := any(item.limits for item in candidates):
         # A concurrent batch waits until this one is stored. It may have stored the same payments.
         connection.execute(select(GATEWAY.c.number).with_for_update())
     ids = [item.payment.id for item in candidates if is_limited]
     stored = load_customer_payments(connection, ids)
     rows = [stored[item.payment.key] for item in candidates if item.payment.key in stored]
     candidates = [item for item in candidates if item.payment.key not in stored]
-    counted = [item for item in candidates if item.limit and item.limit.per_day is not None]
-    totals = _sum_open_and_settled(connection, counted) if counted else Counter()
-    for payment, limit, exponent, accounts, ledger_minor, people in candidates:
-        reason = action = None
-        if limit is not None:
-            earlier_minor = ledger_minor + sum(
-                total
-                for (person, account, asset), total in totals.items()
-                if asset == payment.asset and (person in people or account in accounts)
-            )
-            if reason := limit.explain_excess(payment.amount_minor, earlier_minor, exponent):
-                action = limit.action if payment.id in holdable_ids else "reject"
-                if action != limit.action:
-                    log.warning("a customer limit rejects a payment that the ledger cannot hold")
-            if action != "reject":
-                totals[payment.person, payment.account, payment.asset] += payment.amount_minor
+    totals = _sum_open_and_settled(connection, candidates)
+    for candidate in candidates:
+        payment, excesses = candidate.payment, _explain_excesses(candidate, totals)
+        action = "reject" if "reject" in excesses else next(iter(excesses), None)
+        reason = excesses.get(action or "")
+        if action == "hold" and payment.id not in holdable_ids:
+            action = "reject"
+            log.warning("a customer limit rejects a payment that the ledger cannot hold")
+        if action != "reject":
+            totals[payment.person, payment.account, payment.asset] += payment.amount_minor
         rows.append(payment._replace(limit_action=action, limit_reason=reason))
     add_customer_payments(connection, rows)
     return {row.id: row.limit_action for row in rows}
 
 
-def _sum_open_and_settled(
-    connection: Connection, candidates: Sequence[_Candidate]
-) -> Counter[tuple[bytes | None, bytes | None, str]]:
-    """Return these customers' totals in the last 24 hours, by person, ledger account and asset."""
-    totals = Counter[tuple[bytes | None, bytes | None, str]]()
-    for batch in batched(candidates):
-        people = {person for candidate in batch for person in candidate.people}
-        accounts = {account for candidate in batch for account in candidate.accounts}
+def _explain_excesses(candidate: _Candidate, totals: _Totals) -> dict[str, str]:
+    """Return the first limit of each action that a payment exceeds."""
+    payment, reasons = candidate.payment, dict[str, str]()
+    for limit, group, ledger_minor in candidate.limits:
+        earlier_minor = ledger_minor + sum(
+            total
+            for (person, account, asset), total in totals.items()
+            if asset == payment.asset and (person in group.people or account in group.accounts)
+        )
+        if reason := limit.explain_excess(payment.amount_minor, earlier_minor, candidate.exponent):
+            reasons.setdefault(limit.action, reason)
+    return reasons
+
+
+def _sum_open_and_settled(connection: Connection, candidates: Sequence[_Candidate]) -> _Totals:
+    """Return the totals that these payments' daily limits need."""
+    totals = _Totals()
+    keys = {
+        key
+        for candidate in candidates
+        for limit, group, _ in candidate.limits
+        if limit.per_day is not None
+        for key in group.people + group.accounts
+    }
+    for batch in batched(keys):
+        people = {key for key in batch if len(key) == ID_BYTES}
+        accounts = set(batch) - people
         since_ms = candidates[0].payment.time_ms - DAY_MS
         for key, total in sum_hub_payments(connection, people, accounts, since_ms).items():
             totals[key] = total

@@ -22,8 +22,7 @@ from tallystick.services.iso.screening.delivery_gate import find_withheld
 from tallystick.services.iso.screening.unapplied_credits import find_unapplied
 from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.iso.store.interbank_store import Key, Side, State
-from tallystick.services.personal_data.identifiers import ledger_account_identifier
-from tallystick.services.personal_data.payee_directory import find_account, find_entries
+from tallystick.services.personal_data.payee_directory import find_account, find_account_entries
 from tallystick.services.personal_data.vault import Vault
 
 
@@ -128,13 +127,13 @@ class StoredMessages:
         """Return the IBAN or number of each ledger account, omitting those that have more than
         one.
         """
-        marks = {ledger_account_identifier(account): account for account in accounts}
+        entries_by_account, _ = find_account_entries(connection, self.vault, self.bank, accounts)
         account_numbers = {}
-        for mark, entries in find_entries(connection, self.vault, self.bank, marks).items():
-            numbers = {(entry.payee.iban or None, entry.payee.number or None) for entry in entries}
-            iban, number = numbers.pop()
-            if not numbers and (iban or number):
-                account_numbers[marks[mark]] = Account(iban, number, None)
+        for account, entries in entries_by_account.items():
+            payees = (entry.payee for entry in entries if entry.ended_ms is None)
+            numbers = {(payee.iban or None, payee.number or None) for payee in payees}
+            if len(numbers) == 1 and any(number := numbers.pop()):
+                account_numbers[account] = Account(*number, None)
         return account_numbers
 
     def account(self, connection: Connection, account: Account) -> bytes | None:

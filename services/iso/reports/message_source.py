@@ -2,9 +2,9 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
-from sqlalchemy import ColumnElement, Connection, Table, or_, select
+from sqlalchemy import ColumnElement, Connection, Row, Table, or_, select
 
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.iso20022.entry_details import extract_details
@@ -33,6 +33,7 @@ from tallystick.services.iso.reports.offer_history import iter_offer_events
 from tallystick.services.iso.reports.recall_history import read_recalls
 from tallystick.services.iso.reports.report_entries import ReportedPayment
 from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.holder_accounts import AccountGroup, load_holder_accounts
 from tallystick.services.iso.store.interbank_store import decode_key
 from tallystick.services.iso.store.limit_usage import sum_hub_payments, sum_ledger_payments
 from tallystick.services.iso.store.search_tokens import (
@@ -97,14 +98,24 @@ class GatewayMessages:
         accounts: Sequence[bytes],
         now_ms: int,
     ) -> Sequence[LimitUse]:
-        """Return a customer's limits in each asset. The first of `people` that has any decides."""
+        """Return a customer's limits, with their usage."""
+        holders: list[AccountGroup] = []
         if vault := snapshot.vault:
-            marks = [mark for person in people for mark in vault.list_own_identifiers(person)]
-            spellings = vault.find_spellings(marks).values()
-            people = [*people, *(id_ for group in spellings for id_ in group.values())]
+            groups = load_holder_accounts(snapshot, vault, bank, now_ms, (), people)
+            holders = next(iter(groups.values()), [])
+            if holders:
+                _, accounts, identifiers = holders[0]
+                people = vault.find_own_ids(identifiers)
+            else:
+                marks = [mark for person in people for mark in vault.list_own_identifiers(person)]
+                spellings = vault.find_spellings(marks).values()
+                people = [*people, *(id_ for group in spellings for id_ in group.values())]
         connection, since_ms, keys = snapshot.connection, now_ms - DAY_MS, [*people, b""]
         rows = connection.execute(select(CUSTOMER_LIMITS).where(CUSTOMER_LIMITS.c.person.in_(keys)))
-        limits = {row.asset: row for row in sorted(rows, key=lambda row: -keys.index(row.person))}
+        limits: dict[str, list[Row[Any]]] = {}
+        for row in sorted(rows, key=lambda row: keys.index(row.person)):
+            if row.asset not in limits or (holders and row.person):
+                limits.setdefault(row.asset, []).append(row)
         if not limits or (gateway := owner(connection)) is None or gateway.bank != bank:
             return ()
         used = {
@@ -114,7 +125,9 @@ class GatewayMessages:
         }
         for (*_, asset), total in sum_hub_payments(connection, people, accounts, since_ms).items():
             used[asset] = used.get(asset, 0) + total
-        return [LimitUse(used.get(asset, 0), *limits[asset]) for asset in sorted(limits)]
+        return [
+            LimitUse(used.get(asset, 0), *row) for asset in sorted(limits) for row in limits[asset]
+        ]
 
     def search(
         self, connection: Connection, vault: Vault, bank: int, text: str

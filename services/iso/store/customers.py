@@ -4,8 +4,10 @@ A customer is a data subject of the vault, whose blind index maps each account t
 entry of the payee directory joins an IBAN, a number and a ledger account into one customer.
 """
 
+import re
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from html import unescape
+from typing import Final, NamedTuple
 
 from tallystick.network.iso20022.entry_details import Details, extract_details
 from tallystick.network.iso20022.messages import Message
@@ -29,12 +31,15 @@ from tallystick.services.iso.messages.bank_codes import is_same_bank
 from tallystick.services.iso.messages.data_subjects import bank_identifier, normalize_account
 from tallystick.services.personal_data.identifiers import (
     account_number_identifier,
+    customer_number_alias,
     iban_identifier,
     name_identifier,
 )
 from tallystick.services.personal_data.payee_directory import find_entries
 from tallystick.services.personal_data.payee_entry import Payee
 from tallystick.services.personal_data.vault import Vault
+
+_CUSTOMER_NUMBER: Final = re.compile(rb"<Othr><Id>([^<]+)</Id><SchmeNm><Cd>CUST<")
 
 
 class IdentifiedPayment(NamedTuple):
@@ -86,7 +91,9 @@ def identify_customers(
             account = payee.account if payee.account in own_accounts else None
             payment = payment._replace(account=account, customer_type=payee.customer_type or None)
         results[index] = IdentifiedPayment(payment, identifiers)
-        mark_sets.append(customer.list_marks(identifiers[0]))
+        aliases = _list_customer_numbers(payments[index][1]) if payment.sender is None else []
+        has_account = bool(customer.name.account)
+        mark_sets.append(customer.list_marks(identifiers[0]) + (aliases if has_account else []))
         mark_sets.append(counterparty.list_marks(counterparty.identifiers[0]))
     # Two spellings of an account are one data subject, so that an erasure finds both.
     spellings = {side.identifiers for side, _ in parties.values() if len(set(side.identifiers)) > 1}
@@ -123,6 +130,13 @@ def add_other_spellings(
         row = payment._replace(account=payment.account or next(accounts, None))
         payments[index] = IdentifiedPayment(row, (*marks, *others))
     return people
+
+
+def _list_customer_numbers(message: Message) -> list[str]:
+    """Return the debtor's customer number as an alias, which only points out related accounts."""
+    debtor = message.canonical.partition(b"<Dbtr>")[2].partition(b"</Dbtr>")[0]
+    match = _CUSTOMER_NUMBER.search(debtor)
+    return [customer_number_alias(unescape(match[1].decode()))] if match else []
 
 
 def _select_customer_accounts(

@@ -9,14 +9,17 @@ from sqlalchemy import Connection, update
 
 from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.interbank.envelope import Notice
+from tallystick.services.iso.messages.data_subjects import attribute_record
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import KIND, PURPOSE, Side
+from tallystick.services.iso.store.stored_messages import decode_content
 from tallystick.services.iso.store.subject_reassignment import find_new_subjects
 from tallystick.services.personal_data.record_kinds import (
     DataSubject,
     Record,
     RecordKind,
     Separation,
+    record_identifier,
 )
 from tallystick.services.personal_data.tables import find_linked_records, relink_record
 from tallystick.services.personal_data.vault import Vault
@@ -43,7 +46,10 @@ def _list_records(connection: Connection, vault: Vault, subject: DataSubject) ->
             payment_label: payment_id.hex(),
             "document": message.document.decode(),
         }
-        yield Record(row.acknowledgement.taken_ms, fields)
+        link = record_identifier(KIND, row.key.raw)
+        record = Record(row.acknowledgement.taken_ms, fields, link=link)
+        content = decode_content(message.name, b"", message.document)
+        yield attribute_record(record, payment_id, content)
 
 
 def _erase_records(connection: Connection, subject: DataSubject) -> int:

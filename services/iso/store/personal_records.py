@@ -15,6 +15,7 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.services.database.store.approvals import load_approvals_by_id, save_approvals
 from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES, State
+from tallystick.services.iso.messages.data_subjects import attribute_record
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.limit_usage import preserve_usage
 from tallystick.services.iso.store.message_index import has_stale_tokens, recompute_search_tokens
@@ -33,6 +34,7 @@ from tallystick.services.personal_data.record_kinds import (
     Record,
     RecordKind,
     Separation,
+    record_identifier,
 )
 from tallystick.services.personal_data.tables import find_linked_records, relink_record
 from tallystick.services.personal_data.vault import PersonId, Vault
@@ -49,7 +51,11 @@ def _list_subject_records(
     for row, message in zip(ordered, messages, strict=True):
         if message is not None:
             fields = {"message": message.name, "payment": row.key.hex()}
-            yield Record(row.came_ms, fields | {"document": message.canonical.decode()})
+            fields["document"] = message.canonical.decode()
+            record = Record(
+                row.came_ms, fields, link=record_identifier(message_store.KIND, row.key)
+            )
+            yield attribute_record(record, row.key, message.content)
 
 
 def _erase_subject_messages(connection: Connection, subject: DataSubject) -> int:

@@ -17,6 +17,7 @@ from playwright.sync_api import Browser, expect
 from sqlalchemy import insert
 
 from tallystick.common.errors import OperationalError
+from tallystick.hub.builders import build_iban
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.middleware import PAGES
 from tallystick.services.books.compliance.controls.pages import USAGE
@@ -286,19 +287,32 @@ def freeze_customers(site: Site) -> None:
     site.bank.harness.index_new_blocks()
     with site.visit("read:own submit compliance", site.bank.root) as user:
         user.open(f"/customers/{holder.account.hex()}", "customer")
-        user.press("Freeze customer", "control_sign")
+        user.press("Freeze account", "control_sign")
         user.press("Sign and submit", "account_controls")
         user.open(f"/customers/{holder.account.hex()}", "customer")
-        user.sees("This customer is frozen")
+        user.sees("This account is frozen")
 
         user.open("/payees", "payees")
-        user.fill(name=ERIKA[0], iban=ERIKA[1], account=site.bank.root.account.hex())
-        user.press("Add payee", "payees")
-        user.open(f"/customers?q={ERIKA[1]}", "customers")
+        current, savings, joint = (build_iban("DE", f"37040044{n:010}") for n in range(3))
+        rows = [f"{ERIKA[0]};K1;{iban}" for iban in (current, savings, joint)]
+        rows.append(f"Max Beispiel;K2;{joint}")
+        lines = "".join(f"{row};{site.bank.root.account.hex()}\n" for row in rows)
+        content = f"Name;Customer No.;IBAN;Account\n{lines}".encode()
+        user.choose_file("file", "customers.csv", content)
+        user.press("Import", "payees")
+        user.open(f"/customers?q={savings}", "customers")
         user.open(user.find_link("/customers/"), "customer")
         user.fill(**{"freeze-reason": "Court order."})
         user.press("Freeze customer", "customer")
         user.sees("clear its hit in the case")
+        user.sees("This customer is frozen")
+        frozen_accounts = user.tab.locator("[aria-labelledby=held] li:has(.badge) .code")
+        assert set(frozen_accounts.all_inner_texts()) == {current, savings, joint}
+
+        user.open("/customers?q=K2", "customers")
+        user.open(user.find_link("/customers/"), "customer")
+        user.sees("The customer is not")
+        assert frozen_accounts.all_inner_texts() == [joint]
 
 
 def investigate(site: Site) -> None:

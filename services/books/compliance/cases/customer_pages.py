@@ -23,8 +23,8 @@ from tallystick.services.compliance.cases.customer_queries import (
 )
 from tallystick.services.compliance.cases.filing import file_alerts
 from tallystick.services.compliance.cases.views import OUTCOME_NAMES
-from tallystick.services.database.queries.customers import END_MS
 from tallystick.services.personal_data.authors import pseudonymize_subject
+from tallystick.services.personal_data.holdings import END_MS
 from tallystick.services.personal_data.vault import PersonId
 from tallystick.services.sql.connections import require_primary
 
@@ -83,7 +83,7 @@ async def show_customer_page(page_request: PageRequest) -> web.StreamResponse:
 
 @PAGES.add("POST /customers/{customer}")
 async def freeze_hub_customer(page_request: PageRequest) -> web.StreamResponse:
-    """Freeze a customer who has no ledger account, and open a case in which that can be lifted."""
+    """Freeze a numbered customer or a hub's account, and open the case that can lift it."""
     officer, key, books = (
         page_request.require_officer(),
         _parse_key(page_request),
@@ -91,10 +91,12 @@ async def freeze_hub_customer(page_request: PageRequest) -> web.StreamResponse:
     )
     reason = (await page_request.read_form()).get("text", "").strip().replace("\r\n", "\n")
     named, customer = await books.run_query(require_customer, officer.bank, key)
-    if customer.accounts:
+    if customer.accounts and not customer.id:
         raise bad_field_error(
             "This customer has a ledger account, so a reviewer must sign the freeze."
         )
+    if customer.accounts and not page_request.identity.token:
+        raise bad_field_error("Freezing a customer's ledger accounts requires the scope submit.")
     if not 0 < len(reason) <= TEXT_MAX:
         raise bad_field_error(f"Enter a reason of at most {TEXT_MAX:,} characters.")
     author = await to_thread(pseudonymize_subject, books.keys, officer.name)
@@ -102,7 +104,7 @@ async def freeze_hub_customer(page_request: PageRequest) -> web.StreamResponse:
         freeze_customer,
         books.keys,
         officer.bank,
-        PersonId(key),
+        PersonId(customer.id or key),
         name=named.name,
         author=author,
         reason=reason,

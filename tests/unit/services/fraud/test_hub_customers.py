@@ -19,7 +19,6 @@ from tallystick.services.compliance.cases.actions import CaseAction, CaseChange,
 from tallystick.services.compliance.cases.customer_queries import load_customer_file
 from tallystick.services.compliance.cases.queries import load_case_file
 from tallystick.services.compliance.cases.views import CaseOutcome
-from tallystick.services.database.queries.customers import END_MS
 from tallystick.services.database.queries.payee_names import with_payee_names
 from tallystick.services.fraud import score_requests
 from tallystick.services.fraud.feature_settings import FeatureSettings
@@ -28,6 +27,7 @@ from tallystick.services.iso.messages.customer_limits import CustomerLimit, Limi
 from tallystick.services.iso.payment.customer_check import OVER_LIMIT
 from tallystick.services.iso.status.markers import Refusal
 from tallystick.services.iso.store.limit_usage import store_limits
+from tallystick.services.personal_data.holdings import END_MS
 from tallystick.services.personal_data.tables import ERASED, STORE
 from tests.books.customer_day import run_customer_day
 from tests.books.hub_customers import BAKER, ERIKA, MAX, make_order, open_hub_bank

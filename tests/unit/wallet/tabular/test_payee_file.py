@@ -8,7 +8,13 @@ from datetime import date
 import pytest
 import xlsxwriter
 
-from tallystick.wallet.core.payee_file import PAYEES_MAX, parse_payees
+from tallystick.wallet.core.payee_file import (
+    BATCH_ROWS,
+    PAYEES_MAX,
+    PayeeLine,
+    parse_payees,
+    split_into_batches,
+)
 from tests.unit.wallet.workbooks import build_ods, build_xlsx, xlsx_cell
 
 ACCOUNT_A, ACCOUNT_B = "ab" * 20, "0x" + "CD" * 20
@@ -197,3 +203,20 @@ def test_birth_date_is_read_from_date_cell():
         sheet.write_row(0, 0, ["name", "account", "birth_date"])
         sheet.write_row(1, 0, ["Eva", "ab" * 20, date(1961, 3, 2)])
     assert parse_payees(output.getvalue()).lines[0].texts["birth_date"] == "1961-03-02"
+
+
+def test_holding_dates_are_read_only_with_a_customer_number():
+    text = f"Name;Account;Gültig bis;Kunden-Nr.\nAcme;{ACCOUNT_A};31.03.2024;007\n"
+    (line,) = parse_payees(text.encode("windows-1252")).lines
+    assert (line.texts["customer_number"], line.texts["held_until"]) == ("007", "31.03.2024")
+    assert "Gültig bis" in parse_payees(text.replace("Kunden", "Beleg").encode()).ignored_columns
+    assert "digits are lost" in str(parse_payees(text.replace(";007", ";1,2E+15").encode()).errors)
+
+
+def test_batches_keep_the_holders_of_an_account_together():
+    lines = [PayeeLine(index, {"iban": f"DE{index}"}) for index in range(PAYEES_MAX)]
+    assert split_into_batches(lines) == [lines]
+    joint = PayeeLine(PAYEES_MAX, {"iban": "de 0"})
+    first, *others = split_into_batches([*lines, joint])
+    assert (first[:2], len(first)) == ([lines[0], joint], BATCH_ROWS)
+    assert sum(map(len, others)) == PAYEES_MAX + 1 - BATCH_ROWS

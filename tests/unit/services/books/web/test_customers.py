@@ -272,4 +272,4 @@ def test_freeze_stops_one_customer_until_two_officers_lift_it(tmp_path):
                 bank.harness.token("read:own compliance", ALDER, sub=name)
             )
             user.send("/cases/1", action="clear_hit", alert=alert, text="Withdrawn.")
-        assert "Freeze customer" in officer.open(path).text
+        assert "Freeze account" in officer.open(path).text

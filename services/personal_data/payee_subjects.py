@@ -1,0 +1,87 @@
+"""Registers the accounts and customers of new directory entries, and records their holdings."""
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+
+from sqlalchemy import Connection, insert
+
+from tallystick.services.personal_data.holdings import (
+    ACCOUNTS_PER_CUSTOMER_MAX,
+    HOLDINGS,
+    Holding,
+    convert_period,
+    read_customer_holdings,
+)
+from tallystick.services.personal_data.identifiers import (
+    customer_identifier,
+    customer_number_alias,
+    ledger_account_identifier,
+    name_identifier,
+)
+from tallystick.services.personal_data.name_index import read_identifiers
+from tallystick.services.personal_data.payee_conflicts import AdditionPlan, PayeeConflict
+from tallystick.services.personal_data.payee_entry import Payee
+from tallystick.services.personal_data.vault import PersonId, Vault
+
+
+def register_entries(
+    connection: Connection,
+    vault: Vault,
+    bank: int,
+    payees: Mapping[bytes, Payee],
+    pooled_accounts: Collection[bytes],
+    now_ms: int,
+) -> dict[bytes, list[PersonId]]:
+    """Return the data subjects of each entry, by its id. A customer precedes their account."""
+    subjects: dict[bytes, list[tuple[str, ...]]] = {}
+    joined_sets = []
+    for entry_id, payee in payees.items():
+        name, marks = name_identifier(payee.name), payee.unique_identifiers
+        if payee.account not in pooled_accounts:
+            marks += (ledger_account_identifier(payee.account),)
+        if number := payee.customer_number:
+            customer = customer_identifier(bank, number), name, customer_number_alias(number)
+            subjects[entry_id] = [customer, *((mark,) for mark in marks)]
+            if not payee.held_until:
+                joined_sets.append(marks)
+        else:
+            subjects[entry_id] = [(name, *marks)]
+    mark_sets = joined_sets + [marks for group in subjects.values() for marks in group]
+    ids = dict(zip(mark_sets, vault.get_or_create_persons(mark_sets), strict=True))
+    owners = {entry_id: [ids[marks] for marks in group] for entry_id, group in subjects.items()}
+    rows = []
+    for entry_id, payee in payees.items():
+        if payee.customer_number:
+            customer_id, *account_ids = owners[entry_id]
+            ledger_accounts = () if payee.account in pooled_accounts else (payee.account,)
+            period_ms = convert_period(payee.held_from, payee.held_until)
+            rows += [
+                Holding(entry_id, account, bank, customer_id, *period_ms, now_ms)._asdict()
+                for account in (*account_ids, *ledger_accounts)
+            ]
+    if rows:
+        connection.execute(insert(HOLDINGS), rows)
+    return owners
+
+
+def iter_oversized_customers(
+    connection: Connection, vault: Vault, bank: int, payees: Sequence[Payee], plan: AdditionPlan
+) -> Iterator[PayeeConflict]:
+    """Yield a conflict for each customer who would have too many accounts."""
+    counts = Counter(
+        customer_identifier(bank, payee.customer_number)
+        for payee in plan.new
+        if payee.customer_number and not payee.held_until
+    )
+    if not counts:
+        return
+    marks = read_identifiers(vault, vault.find_own_ids(counts))
+    rows = read_customer_holdings(connection, marks)
+    for entry_id, customer in {(row.entry, row.customer) for row in rows if row.is_current}:
+        if entry_id not in plan.replaced_ids:
+            counts.update(marks[customer])
+    message = f"has more than {ACCOUNTS_PER_CUSTOMER_MAX} accounts"
+    for index, payee in enumerate(payees):
+        count = counts.pop(customer_identifier(bank, payee.customer_number), 0)
+        if count > ACCOUNTS_PER_CUSTOMER_MAX:
+            yield PayeeConflict(index, "customer_number", message)

@@ -1,0 +1,377 @@
+"""Controls, pages and requests follow the customers that the bank imports, not single accounts."""
+
+from contextlib import closing
+from dataclasses import replace
+from datetime import UTC, datetime
+from itertools import count
+from sqlite3 import connect
+from types import SimpleNamespace
+from unittest.mock import Mock
+from urllib.parse import quote
+
+import pytest
+from sqlalchemy import delete
+
+from tallystick.cli.operator_support.record_kinds import KINDS
+from tallystick.common.errors import OperationalError
+from tallystick.common.time_units import DAY_MS
+from tallystick.hub.builders import build_iban
+from tallystick.network.proofs.receipts import Status
+from tallystick.services.books.backup.key_reconciliation import check_keys_at_startup, repair
+from tallystick.services.books.people.erasure import erase_subject, load_subject_data
+from tallystick.services.books.people.payee_directory import add_payees
+from tallystick.services.books.people.person_scope import (
+    NameChoice,
+    NameChoiceRequired,
+    find_people,
+)
+from tallystick.services.compliance.cases.customer_freezes import find_frozen_payments
+from tallystick.services.compliance.cases.freezes import list_accounts_to_freeze
+from tallystick.services.compliance.screening.hits import FROZEN_CUSTOMER, list_uncleared_hits
+from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
+from tallystick.services.iso.messages.customer_limits import CustomerLimit
+from tallystick.services.iso.screening.named_parties import extract_parties
+from tallystick.services.iso.store.limit_usage import store_limits
+from tallystick.services.personal_data import payee_directory
+from tallystick.services.personal_data.holdings import (
+    ACCOUNTS_PER_CUSTOMER_MAX,
+    HOLDERS_PER_ACCOUNT_MAX,
+)
+from tallystick.services.personal_data.name_index import search_names
+from tallystick.services.personal_data.person_keys import NAMES, compute_spelling_token
+from tests.books.hub_customers import BAKER, make_order, serve_hub_bank
+from tests.books.ledgers import ALDER
+from tests.books.page_client import PageClient
+
+_NUMBERS = count(1)
+
+
+def new_ibans(amount: int) -> list[str]:
+    return [build_iban("DE", f"37040044{next(_NUMBERS):010}") for _ in range(amount)]
+
+
+def holder(name: str, iban: str, **fields: str) -> dict[str, str]:
+    """Return a row whose customer number is derived from the name."""
+    return {"name": name, "iban": iban, "customer_number": f"K-{name}", **fields}
+
+
+class Staff:
+    """What the bank's staff and its hub do, as synchronous calls."""
+
+    def __init__(self, bank) -> None:
+        self.bank, self.run = bank, bank.harness.run
+
+    def sign_in(self, scopes="read:own submit compliance"):
+        return PageClient(self.bank.harness).sign_in(self.bank.harness.token(scopes, ALDER))
+
+    def day(self, offset: int = 0) -> str:
+        time_ms = self.bank.ledger.now_ms + offset * DAY_MS
+        return datetime.fromtimestamp(time_ms / 1_000, UTC).date().isoformat()
+
+    def try_import(self, *rows, **options):
+        bank = self.bank
+        rows = [{"account": bank.settlement.account.hex()} | row for row in rows]
+        bank.ledger.now_ms += 1
+        arguments = bank.books, bank.officer.viewer, rows, bank.ledger.now_ms
+        return self.run(add_payees(*arguments, gateway_scope=True, **options))
+
+    def import_rows(self, *rows, **options) -> None:
+        assert self.try_import(*rows, **options).wrong == ()
+
+    def pay(self, name, iban, amount=10, creditor=BAKER):
+        return self.run(self.bank.pay(make_order((name, iban), amount, creditor)))[0]
+
+    def check_limits(self, *payments):
+        orders = (make_order(("Anyone", iban), amount) for iban, amount in payments)
+        return self.run(self.bank.check(*orders))
+
+    def search(self, text):
+        return self.sign_in().open(f"/customers?q={quote(text)}").links("/customers/")
+
+    def read_page(self, text):
+        return self.sign_in().open(self.search(text)[0]).text
+
+    def freeze(self, text) -> None:
+        assert self.sign_in().send(self.search(text)[0], text="Court order.").status == 303
+
+    def names_frozen_party(self, payment, parties=()) -> bool:
+        requests = [SimpleNamespace(key=payment.request_key, parties=parties)]
+        arguments = self.bank.vault, ALDER, [payment], None, None, requests
+        (screened,) = self.run(self.bank.books.run_query(read_payment_parties, *arguments))
+        return FROZEN_CUSTOMER in {party.role for party in screened}
+
+    def is_frozen(self, iban) -> bool:
+        """Return whether an account is stopped, which must be the same in both directions."""
+        bank, order = self.bank, make_order(("Anyone", iban), 1)
+        self.run(bank.check(order))
+        frozen = self.run(bank.books.run_query(find_frozen_payments, bank.vault, ALDER, [order.id]))
+        credit = PaymentToScreen(b"", ALDER, bank.birch.account, order.id, (), "USD", 1, True)
+        parties = extract_parties(make_order(BAKER, 1, ("Anyone", iban)).message.canonical)
+        assert self.names_frozen_party(credit, parties) == bool(frozen)
+        return bool(frozen)
+
+    def find(self, text):
+        return self.run(self.bank.database.read(find_people, self.bank.vault, text))
+
+    def load(self, text, *names, is_all=False):
+        (person,) = self.find(text)
+        return self.run(
+            load_subject_data(self.bank.books, KINDS, person, NameChoice(names, is_all))
+        )
+
+    def erase(self, text, *names, is_all=False) -> None:
+        data = self.load(text, *names, is_all=is_all)
+        self.run(erase_subject(self.bank.books, KINDS, data.subject, 0, data.shared))
+
+
+def list_amounts(data) -> list[int]:
+    return [
+        int(record.fields["amount_minor"]) // 100 for record in data.records["customer payments"]
+    ]
+
+
+@pytest.fixture(scope="module")
+def bank(tmp_path_factory):
+    with serve_hub_bank(tmp_path_factory.mktemp("holders")) as bank:
+        yield bank
+
+
+@pytest.fixture
+def staff(bank):
+    bank.set_limits()
+    bank.set_rules("amount > 1,000,000")
+    return Staff(bank)
+
+
+def test_freeze_covers_all_accounts_whatever_is_imported_or_erased_later(staff):
+    current, savings, joint, partners, former, later = ibans = new_ibans(6)
+    staff.import_rows(
+        *(holder("Rune", iban) for iban in (current, savings, joint)),
+        *(holder("Liv", iban) for iban in (joint, partners)),
+        holder("Rune", former, held_until="2020-01-31"),
+    )
+    staff.freeze(current)
+    assert [*filter(staff.is_frozen, ibans)] == [current, savings, joint]
+    assert staff.is_frozen(savings[4:])
+
+    staff.import_rows(
+        holder("Rune", current, held_until="2020-01-31"),
+        holder("Straw", savings),
+        holder("Rune", later),
+        replace=True,
+    )
+    staff.import_rows({"name": "Unnumbered", "iban": later}, replace=True)
+    for text in ("K-Rune", "K-Straw", later):
+        with pytest.raises(OperationalError, match="compliance review is open"):
+            staff.erase(text, is_all=True)
+    staff.import_rows(holder("Leaver", *new_ibans(1)))
+    staff.erase("Leaver")  # rotates the search secret
+    assert [*filter(staff.is_frozen, ibans)] == [current, savings, joint, later]
+    assert f"{savings} Frozen No longer listed" in staff.read_page("K-Rune")
+
+
+def test_account_freeze_extends_to_its_first_holder_unless_it_is_joint(staff):
+    sole, second, joint, private, newcomers = ibans = new_ibans(5)
+    for iban in (sole, joint):
+        staff.pay("Anyone", iban)
+        staff.freeze(iban)
+    staff.import_rows(holder("Ada", sole), holder("Ada", second))
+    staff.import_rows(holder("Bo", joint), holder("Cy", joint), holder("Cy", private))
+    staff.import_rows(holder("Di", sole), holder("Di", newcomers), additional=True)
+    assert [*filter(staff.is_frozen, ibans)] == [sole, second, joint]
+
+
+def test_freeze_reaches_ledger_accounts_but_never_the_pooled_one(staff, bank):
+    account = bank.savings.account
+    staff.import_rows(holder("Eli", *new_ibans(1)), holder("Eli", "", account=account.hex()))
+    reader = staff.sign_in("read:own compliance")
+    assert reader.send(staff.search("K-Eli")[0], text="Order.").status == 400
+    staff.freeze("K-Eli")
+    hits = staff.run(bank.database.read(list_uncleared_hits, bank.vault, ALDER))
+    (hit,) = (hit for hit in hits if hit.party.name == "Eli")
+    assert staff.run(bank.books.run_query(list_accounts_to_freeze, bank.vault, ALDER, hit)) == [
+        account
+    ]
+    for payer in (account, bank.settlement.account):
+        payment = PaymentToScreen(b"", ALDER, payer, bytes(32), (), "USD", 1)
+        assert staff.names_frozen_party(payment) == (payer == account)
+
+
+def test_daily_limit_is_shared_and_no_import_resets_or_raises_it(staff, bank):
+    first, second, joint, partners, wealthy = new_ibans(5)
+    bank.set_limits(
+        CustomerLimit("USD", "", "100"), CustomerLimit("USD", "", "900", customer=wealthy)
+    )
+    staff.run(bank.database.write(store_limits, bank.vault, bank.limits))
+    assert staff.check_limits((first, 40), (second[4:], 40)) == [None, None]
+    staff.import_rows(
+        *(holder("Finn", iban) for iban in (first, second, joint)),
+        *(holder("Gro", iban) for iban in (joint, partners)),
+    )
+    assert staff.check_limits((joint, 21), (joint, 20), (first, 1)) == ["AM14", None, "AM14"]
+    assert staff.check_limits((partners, 81), (partners, 80)) == ["AM14", None]
+    assert "100.00 of 100.00" in staff.read_page("K-Finn")
+
+    staff.import_rows(holder("Hal", second), holder("Hal", wealthy), replace=True)
+    assert staff.check_limits((second, 1), (first, 1), (wealthy, 860)) == ["AM14", "AM14", None]
+    bank.ledger.now_ms += DAY_MS + 1
+    assert staff.check_limits((second, 101), (second, 100), (first, 100)) == ["AM14", None, None]
+
+
+def test_monitoring_sums_a_customers_accounts_and_payments_in_flight(staff, bank):
+    first, second, joint, partners = new_ibans(4)
+    bank.set_rules("sent_24h > 100", fields='action = "hold"')
+    staff.pay("Ida", first, 40)
+    staff.import_rows(
+        *(holder("Ida", iban) for iban in (first, second, joint)),
+        *(holder("Jon", iban) for iban in (joint, partners)),
+    )
+    orders = (make_order(("A claim", iban), 40) for iban in (joint, second))
+    assert staff.run(bank.pay(*orders)) == [Status.SETTLED, Status.HELD]
+    assert staff.pay("Jon", partners, 50) == Status.SETTLED
+    officer = staff.sign_in()
+    (case,) = {*officer.open(staff.search("K-Ida")[0]).links("/cases/")}
+    assert ": Ida" in officer.open(case).text
+
+
+def test_reused_account_is_split_by_its_holding_dates(staff, bank):
+    (iban,) = new_ibans(1)
+    staff.pay("Gesa Alt", iban, 321)
+    bank.ledger.now_ms += 2 * DAY_MS
+    rows = (
+        holder("Gesa Alt", iban, held_until=staff.day(-1)),
+        holder("Timo Neu", iban, held_from=staff.day()),
+    )
+    staff.import_rows(*rows)
+    assert staff.try_import(*rows).known == 2
+    staff.pay("Timo Neu", iban, 7)
+    assert ["321.00" in staff.read_page(text) for text in ("K-Gesa Alt", "K-Timo Neu")] == [
+        True,
+        False,
+    ]
+    assert "Holders" in staff.read_page(iban)
+    assert len(staff.find(iban)) == 2
+    assert "Gesa" not in str(staff.load("Timo Neu").records)
+
+    staff.erase("Gesa Alt")
+    assert staff.find("Gesa Alt") == search_names(bank.vault, "Gesa Alt") == []
+    remaining = staff.load(iban)
+    assert (list_amounts(remaining), remaining.shared.identifiers) == ([7], [])
+
+
+def test_joint_payments_stay_until_the_last_holder_is_erased(staff, bank):
+    own, joint = new_ibans(2)
+    staff.import_rows(
+        holder("Kai", own), holder("Kai", joint), holder("Lea", joint, birth_date="1961")
+    )
+    shop = "Shop", *new_ibans(1)
+    for name, iban, amount in (("Kai", own, 1), ("Kai", joint, 2), ("Lea", joint, 3)):
+        staff.pay(name, iban, amount, shop)
+    data = staff.load("Kai")
+    assert list_amounts(data) == [1, 2, 3]
+    assert {record.fields["name"] for record in data.records["payees"]} == {"Kai"}
+    bank.vault.set_legal_hold(*staff.find("Lea"), "Court", 1)
+    with pytest.raises(OperationalError, match="legal hold"):
+        staff.erase("Shop")
+    bank.vault.set_legal_hold(*staff.find("Lea"), "", 1)
+
+    staff.erase("Kai")
+    assert (staff.find(own), list_amounts(staff.load("Lea", is_all=True))) == ([], [2, 3])
+    staff.erase("Lea", is_all=True)
+    assert staff.find(joint) == []
+
+
+def test_names_on_one_account_stay_apart_even_after_a_restore(staff, bank):
+    customer, provider = new_ibans(2)
+    for name, amount in (("Vantor Casino", 900), ("CASINO VANTOR", 800), ("Florist", 4)):
+        staff.pay("Piet", customer, amount, (name, provider))
+    staff.run(bank.receive(("Vantor Casino", provider), ("Piet", customer), 5))
+    summary = staff.read_page(customer).partition("Counterparties")[2]
+    assert ("CASINO VANTOR 1,700.00" in summary, "Florist 4.00" in summary) == (True, True)
+    for names in ((), ("Mistyped",)):
+        with pytest.raises(NameChoiceRequired):
+            staff.load("Florist", *names)
+    assert "vantor" not in str(staff.load(provider, "florist").records).lower()
+
+    with closing(connect(bank.folder / "books.sqlite")) as store, closing(connect("")) as backup:
+        store.backup(backup)
+        staff.erase(provider, "Vantor Casino")
+        assert staff.load(provider).names == []
+        backup.backup(store)
+    assert staff.load(provider, is_all=True).names
+    staff.run(repair(bank.books, KINDS, wait_s=0))
+    assert len(staff.load(provider).records["messages to the hub"]) == 1
+
+
+def test_unlisted_account_points_out_the_same_name_or_customer_number(staff, bank):
+    first, same_name, same_number = new_ibans(3)
+    number = b"<Id><PrvtId><Othr><Id>77</Id><SchmeNm><Cd>CUST</Cd></SchmeNm></Othr></PrvtId></Id>"
+    for debtor in (("Mia Roth", first), ("Roth Design", same_number)):
+        order = make_order(debtor, 1)
+        canonical = order.message.canonical.replace(b"</Dbtr>", number + b"</Dbtr>")
+        staff.run(bank.pay(order._replace(message=replace(order.message, canonical=canonical))))
+    staff.pay("Roth, Mia", same_name)
+    staff.run(bank.receive(BAKER, ("Granny", first), 5))
+    page = staff.read_page(first)
+    for text in (same_name, same_number, "Name from an outgoing payment", "Granny in another bank"):
+        assert text in page
+    assert "this customer" not in page.lower()
+
+
+def test_search_finds_former_names_and_those_of_an_earlier_release(staff, bank):
+    row = holder("Soeren Moeller", *new_ibans(1))
+    staff.import_rows(row)
+    staff.import_rows(row | {"name": "Søren Berg"}, replace=True)
+    token = compute_spelling_token(bank.vault.cipher_for_identifiers, "name:soeren moeller")
+    bank.vault.keys.write(lambda keys: keys.execute(delete(NAMES).filter_by(token=token)))
+    assert staff.search("Möller, Sören") == []
+    staff.run(check_keys_at_startup(bank.books))
+    assert "Also named Soeren Moeller" in staff.read_page("Möller, Sören")
+
+
+def test_import_joins_holders_only_when_told_to(staff, bank):
+    (iban,) = new_ibans(1)
+    staff.import_rows({"name": "Nils", "iban": iban})
+    staff.import_rows(holder("Oda", iban), holder("Nils", iban, customer_number="0042"))
+    for fields in (
+        {"customer_number": "42.0", "held_until": "31.12.9999"},
+        {"customer_number": "n/a"},
+    ):
+        assert staff.try_import(holder("Nils", iban, **fields)).known == 1
+    for field, row in (
+        ("iban", holder("Per", iban)),
+        ("iban", holder("Per", "")),
+        ("customer_number", holder("Per", iban, customer_number="1, 2")),
+        ("held_from", holder("Per", iban, held_from=staff.day(2))),
+        ("held_from", holder("Per", iban, held_from="03/04/2020")),
+        ("held_until", holder("Per", iban, held_from="2020-02-02", held_until="1.2.2020 00:00")),
+    ):
+        assert {conflict.field for conflict in staff.try_import(row).wrong} == {field}
+    staff.import_rows(holder("Supplier", *new_ibans(1), account=bank.birch.account.hex()))
+    assert staff.find("K-Supplier") == []
+
+
+def test_accounts_per_customer_and_holders_per_account_are_limited(staff):
+    joint, *ibans = new_ibans(ACCOUNTS_PER_CUSTOMER_MAX + 2)
+    heirs = [holder(f"Heir {index}", joint) for index in range(HOLDERS_PER_ACCOUNT_MAX + 1)]
+    for first, *rows in (heirs, [holder("Group", iban) for iban in ibans]):
+        staff.import_rows(first)
+        staff.import_rows(*rows[1:], additional=True, check=True)
+        assert "more than" in staff.try_import(*rows, additional=True).wrong[0].sentence
+
+
+def test_pooled_account_is_named_from_a_sample_of_its_entries(staff, bank, monkeypatch):
+    root, single = bank.ledger.get_root_holder(ALDER).account, bank.checking.account
+    staff.import_rows(
+        {"name": "Alder", "bic": "BANKDEFF", "account": root.hex()},
+        {"name": "Una", "account": single.hex()},
+    )
+    staff.import_rows(
+        *({"name": "Vic", "iban": iban, "account": root.hex()} for iban in new_ibans(50))
+    )
+    decode = Mock(wraps=payee_directory._decode_payee)
+    monkeypatch.setattr(payee_directory, "_decode_payee", decode)
+    names = staff.run(
+        bank.database.read(payee_directory.find_payee_names, bank.vault, ALDER, [root, single])
+    )
+    assert (names, decode.call_count) == ({root: "Alder", single: "Una"}, 7)
