@@ -3,7 +3,7 @@ snapshots and the check for removal. `node.composition` assembles them into a no
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import ExitStack
 from functools import partial
 from typing import Any
@@ -52,6 +52,7 @@ from tallystick.node.spare_activation import ActivationRelay
 from tallystick.node.storage.control_requests import ControlListener
 from tallystick.node.storage.encrypted_store import EncryptedStore
 from tallystick.node.storage.folder_contents import IDS_FOLDER
+from tallystick.node.storage.history_index import HistoryIndexFile
 from tallystick.node.storage.key_encryption_key import KeyEncryptionKey
 from tallystick.node.storage.key_rotation import KeyRotationService, ignore_rekey_signal
 from tallystick.node.storage.key_sources import open_keys
@@ -193,15 +194,28 @@ def build_removal_watcher(
                     f"{report_count} validators report that {removal_message(config)}"
                 )
 
+    return _build_task_component("standing", watch_for_removal)
+
+
+def build_history_saver(index: HistoryIndexFile, ledger: Ledger) -> Component:
+    """Return the component that keeps the index of a newly loaded ledger up to date."""
+    tree = ledger.blocks.history
+    save_roots = partial(index.save_periodically, tree, tree.group_roots.size)
+    return _build_task_component("history index", save_roots)
+
+
+def _build_task_component(
+    name: str, run: Callable[[], Coroutine[object, object, None]]
+) -> Component:
     tasks: list[asyncio.Task[None]] = []
 
     async def start() -> None:
-        tasks.append(start_background_task(watch_for_removal(), "standing"))
+        tasks.append(start_background_task(run(), name))
 
     async def stop() -> None:
         await cancel_and_wait(tasks[0])
 
-    return Component("standing", start, stop)
+    return Component(name, start, stop)
 
 
 def build_pruning_components(

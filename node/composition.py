@@ -35,6 +35,7 @@ from tallystick.node.api.state_metrics import (
 from tallystick.node.api.visibility import allow_bank_grant, restrict_block_access
 from tallystick.node.components import (
     attach_scheduler,
+    build_history_saver,
     build_id_keeper,
     build_pruning_components,
     build_rekeying_components,
@@ -60,13 +61,12 @@ from tallystick.node.observer.http_app import make_observer_app
 from tallystick.node.observer.monitor import Observer
 from tallystick.node.peer_directory import PeerDirectory, build_introduction
 from tallystick.node.preflight import (
-    check_members,
     check_node_id,
-    check_not_removed,
     load_checkpoint_signer,
     load_configured_peers,
     load_genesis,
     load_peers,
+    match_keys_to_ledger,
     read_certificate_key_hash,
 )
 from tallystick.node.runtime.clock import Clock, WallClock
@@ -81,6 +81,7 @@ from tallystick.node.runtime.token_vote_signer import TokenVoteSigner
 from tallystick.node.runtime.upgrade_readiness import ReadinessSigner
 from tallystick.node.storage.control_requests import ControlListener
 from tallystick.node.storage.guard_file import GuardFile
+from tallystick.node.storage.history_index import HistoryIndexFile
 from tallystick.node.surveyor import Surveyor
 from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.http.expiry_monitor import install_expiry_monitor
@@ -160,10 +161,10 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         cleanup.callback(guard.close)
         store = open_node_store(config)
         cleanup.callback(store.close)
-        now_ms = clock.monotonic_ms()
-        replica = _load_replica(lambda: Replica(genesis, store, signer, guard, now_ms))
+        create_replica = partial(Replica, genesis, store, signer, guard, clock.monotonic_ms())
+        replica = _load_replica(lambda: create_replica(history_index=shared.history_index))
         ledger = replica.ledger
-        _match_keys_to_ledger(config, ledger, signer)
+        match_keys_to_ledger(config, ledger, signer)
         shared.attach_ledger(ledger)
         replica.checkpoints.signer, replica.select_keys = signer.checkpoint, signer.select_keys
         writer = DiskWriter(store, guard, health=shared.health)
@@ -207,14 +208,6 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         return shared.assemble_node(driver, listener, cleanup.pop_all(), extras, driver.wait_halted)
 
 
-def _match_keys_to_ledger(config: NodeConfig, ledger: Ledger, keys: ValidatorKeys) -> None:
-    """Adopt staged keys that the ledger lists. Raises `OperationalError` if the keys differ."""
-    check_not_removed(config, ledger)
-    keys.adopt_staged_keys(ledger.members)
-    checkpoint_key = None if keys.checkpoint is None else keys.checkpoint.public_key
-    check_members(config, ledger, keys.vote.public_key, checkpoint_key)
-
-
 def _build_validator_app(dependencies: ApiDependencies, replica: Replica) -> web.Application:
     if not dependencies.confidential:
         return make_app(dependencies, ROUTES)
@@ -234,9 +227,9 @@ def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed
     with ExitStack() as cleanup:
         store = open_node_store(config)
         cleanup.callback(store.close)
-        replica = _load_replica(
-            lambda: ObserverReplica(NodeId(config.id), genesis, store, clock.monotonic_ms())
-        )
+        now_ms = clock.monotonic_ms()
+        create_replica = partial(ObserverReplica, NodeId(config.id), genesis, store, now_ms)
+        replica = _load_replica(lambda: create_replica(history_index=shared.history_index))
         shared.attach_ledger(replica.ledger)
         writer = DiskWriter(store, None, health=shared.health)  # no double-sign guard
         driver = shared.build_driver(replica, writer, signer=None)
@@ -286,6 +279,7 @@ class _SharedComponents:
         self._tls_key_hash = read_certificate_key_hash(config.tls_certificate)
         self._certificate = config.tls_certificate.read_bytes()
         register_peer_metrics(self.telemetry.watch, self.connections)
+        self.history_index = HistoryIndexFile(config.data)
         self.health = DiskHealth(config.data)
         register_disk_metrics(self.telemetry.watch, self.health)
         registry = self.telemetry.registry
@@ -323,6 +317,7 @@ class _SharedComponents:
         peers = load_configured_peers(self.config)
         self._directory = PeerDirectory(self.config, peers, self.connections, ledger, self.clock)
         self.common_dependencies["encode_descriptors"] = self._directory.encode_descriptors
+        self._history_saver = build_history_saver(self.history_index, ledger)
 
     def build_driver(
         self, replica: Any, writer: DiskWriter, signer: ValidatorKeys | None
@@ -461,6 +456,7 @@ class _SharedComponents:
             Component("driver", driver.start, driver.stop),
             Component("peers", self.connections.start, self.connections.stop),
             Component("peer directory", self._directory.start, self._directory.stop),
+            self._history_saver,
             *extra_components,
             Component("configuration", self._reloader.start, self._reloader.stop),
             Component("reload requests", reloads.start, reloads.stop),

@@ -21,7 +21,7 @@ from tallystick.network.wire.ids import NodeId
 from tallystick.node.config import NodeConfig, PeerConfig
 from tallystick.node.core.allowed_peers import was_removed
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.node_keys import KeyFiles
+from tallystick.node.node_keys import KeyFiles, ValidatorKeys
 from tallystick.node.peer_directory import merge_peers, read_learned_peers
 from tallystick.node.runtime.checkpoint_key import FileCheckpointSigner
 from tallystick.server.config import decode_text
@@ -72,6 +72,14 @@ def check_node_id(config: NodeConfig, genesis: Genesis) -> None:
             f"genesis lists no validator {config.id}; run this node as an observer, or set "
             "joining = true if it will be added later"
         )
+
+
+def match_keys_to_ledger(config: NodeConfig, ledger: Ledger, keys: ValidatorKeys) -> None:
+    """Adopt staged keys that the ledger lists. Raises `OperationalError` if the keys differ."""
+    check_not_removed(config, ledger)
+    keys.adopt_staged_keys(ledger.members)
+    checkpoint_key = None if keys.checkpoint is None else keys.checkpoint.public_key
+    check_members(config, ledger, keys.vote.public_key, checkpoint_key)
 
 
 def check_not_removed(config: NodeConfig, ledger: Ledger) -> None:

@@ -140,17 +140,21 @@ def export_blocks(
     """Export blocks for `books fill-gaps`. The output is unencrypted and contains every bank's
     payments.
     """
+    from tallystick.cli.ledger.progress_output import ProgressDisplay
     from tallystick.node.maintenance.replay import block_export
     from tallystick.node.maintenance.replay.history_sources import open_history
     from tallystick.node.maintenance.replay.problems import ReplayError
 
     if last < first:
         fail("--to must not be below --from")
-    with open_history(sources or (), config, genesis, key or ()) as (history, _):
+    with (
+        ProgressDisplay(as_json) as display,
+        open_history(sources or (), config, genesis, key or (), display) as (history, _),
+    ):
         out.touch(mode=0o600, exist_ok=False)
         try:
             with out.open("wb") as file:
-                height = block_export.export_blocks(history, first, last, file)
+                height = block_export.export_blocks(history, first, last, file, display)
         except ReplayError as error:
             out.unlink()
             fail(str(error.problem))

@@ -33,7 +33,7 @@ def export_days(sources: Sources, folder: Path, through: date | None, as_json: b
     problem: dict[str, object] | None = None
     try:
         settings = None if sources.config is None else load_node_settings(sources.config)
-        with open_block_source(sources, settings) as source:
+        with open_block_source(sources, settings, display) as source:
             exporter = Exporter(folder, source.history.genesis, source, through, display)
             if not as_json:
                 exporter.on_day = _print_exported_day

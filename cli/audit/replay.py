@@ -49,7 +49,7 @@ def replay_history(
     display = ProgressDisplay(options.as_json)
     try:
         with (
-            open_history(folders, config, genesis, key_sources) as (history, keys),
+            open_history(folders, config, genesis, key_sources, display) as (history, keys),
             _open_worker_pool(history.genesis, options.ray) as (connect, cores),
         ):
             replay = ParallelReplay(history, connect, options.workers or cores, options.first)

@@ -15,6 +15,7 @@ import typer
 from typer.core import TyperCommand
 
 from tallystick.cli.command_groups import top_level_group
+from tallystick.cli.ledger.progress_output import ProgressDisplay
 from tallystick.cli.operator_support.options import (
     Config,
     Json,
@@ -235,6 +236,10 @@ def export(
             "directory's checkpoint."
         ),
     ] = None,
+    verify_all: Annotated[
+        bool,
+        typer.Option("--verify-all", help="First verify every existing tile, not only the newest."),
+    ] = False,
     as_json: Json = False,
 ) -> None:
     """Export a running node's history up to its latest checkpoint as static files (tiles) that a
@@ -251,7 +256,9 @@ def export(
             )
             return
         client = NodeClient.from_settings(settings, token.read_text().strip())
-        result = export_tiles(tiles, client, genesis_from_json(settings.genesis.read_bytes()))
+        genesis = genesis_from_json(settings.genesis.read_bytes())
+        with ProgressDisplay(as_json) as display:
+            result = export_tiles(tiles, client, genesis, display, verify_all=verify_all)
     except (OSError, OperationalError) as error:
         fail(str(error))
     document = {"size": result.size, "files": result.written}

@@ -49,7 +49,8 @@ def repair_ledger(
         )
         raise typer.Exit(EXIT_DIVERGED) from None
     display.finish()
-    print_result(as_json, _repair_result_to_json(result), *_format_repair_result(result, settings))
+    document = _repair_result_to_json(result) if as_json else {}  # it lists every height
+    print_result(as_json, document, *_format_repair_result(result, settings))
 
 
 def _repair_result_to_json(result: RepairResult) -> dict[str, object]:
@@ -71,8 +72,8 @@ def _format_repair_result(result: RepairResult, settings: NodeConfig) -> list[st
     incomplete_note = ""
     if result.outline_heights:
         incomplete_note = (
-            f"  {len(result.outline_heights):,} blocks starting at {result.outline_heights[0]:,} are stored "
-            "without their transactions"
+            f"  {len(result.outline_heights):,} blocks starting at "
+            f"{min(result.outline_heights):,} are stored without their transactions"
         )
     lines = []
     if not result.rebuilt:
@@ -97,7 +98,7 @@ def _format_repair_result(result: RepairResult, settings: NodeConfig) -> list[st
         lines.append(f"{incomplete_note}: neither this node nor any validator has them")
     if heights := result.unarchived_heights:
         lines.append(
-            f"  {len(heights):,} complete blocks starting at {heights[0]:,} exist only in "
+            f"  {len(heights):,} complete blocks starting at {min(heights):,} exist only in "
             f"{result.old_ledger_folder}, below a block that no node has: do not delete it"
         )
     elif result.old_ledger_folder is not None:

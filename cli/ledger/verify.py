@@ -54,7 +54,7 @@ def verify_ledger(
     archive = None
     if location.archive is not None:
         archive = Archive(location.archive, _collect_keys(location, key_sources))
-    with open_ledger_location(location) as (store, scratch):
+    with open_ledger_location(location, display) as (store, scratch):
         check_network(store, location.genesis)
         report = verify(store, location.genesis, parsed_depth, display, scratch=scratch)
         if archive is not None and archive.has_files and parsed_depth >= Depth.MERKLE:

@@ -110,7 +110,9 @@ def _run_on_books(config: Path, callback: Callable[[Any, Any], T], *, any_format
 
 def _run_on_ledger(config: Path | None, callback: Callable[[Any], T]) -> T:
     from tallystick.node.maintenance.ledger_source import locate_ledger, open_ledger_location
+    from tallystick.node.storage.history_index import HistoryIndexFile
 
     location = locate_ledger(None, config, None)
     with open_ledger_location(location) as (store, _):
-        return callback(LedgerHistory(Ledger(location.genesis, store)))
+        history_index = HistoryIndexFile(location.folder, read_only=True)
+        return callback(LedgerHistory(Ledger(location.genesis, store, history_index)))

@@ -22,6 +22,7 @@ from tallystick.node.node_keys import KeyFiles, ValidatorKeys, open_staged_keys
 from tallystick.node.preflight import load_genesis
 from tallystick.node.storage.folder_lock import FolderInUse, FolderLock
 from tallystick.node.storage.guard_file import GuardFile
+from tallystick.node.storage.history_index import HistoryIndexFile
 from tallystick.server.process.log_setup import configure_logging
 
 
@@ -54,6 +55,7 @@ def freeze_node(
                 generation,
                 never_voted=never_voted,
                 select_keys=signer.select_keys,
+                history_index=HistoryIndexFile(settings.data, read_only=True),
             )
         except Refused as error:
             raise _build_corrupt_record_error(error) from None
@@ -77,8 +79,9 @@ def apply_recovery_plan(settings: NodeConfig, plan: Plan, progress: Progress) ->
     with closing(_GuardCreatedOnWrite(guard_path)) as guard:
         _download_missing_ledger(settings, plan, progress)
         with closing(open_node_store(settings)) as store:
+            history_index = HistoryIndexFile(settings.data, read_only=True)
             try:
-                return apply_plan(plan, store, guard, NodeId(settings.id))
+                return apply_plan(plan, store, guard, NodeId(settings.id), history_index)
             except Refused as error:
                 raise _build_corrupt_record_error(error) from None
 

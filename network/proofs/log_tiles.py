@@ -80,7 +80,19 @@ class Tile:
             "block hashes are missing for an entry bundle",
             index=self.index,
         )
-        return b"".join(len(block_hash).to_bytes(2, "big") + block_hash for block_hash in bundle)
+        return encode_bundle(bundle)
+
+
+def encode_bundle(block_hashes: Sequence[bytes]) -> bytes:
+    """Return the entries of a bundle."""
+    length_prefix = LINK_BYTES.to_bytes(2, "big")
+    return b"".join([length_prefix + block_hash for block_hash in block_hashes])
+
+
+def decode_bundle(bundle: bytes) -> list[bytes]:
+    """Return the block hashes in a bundle, without checking their length prefixes."""
+    offsets = range(0, len(bundle), ENTRY_BYTES)
+    return [bundle[offset + 2 : offset + ENTRY_BYTES] for offset in offsets]
 
 
 def format_index_path(index: int) -> str:
@@ -128,7 +140,7 @@ class TileLog(MerkleProver):
         first_position = position << depth_in_tile
         tile = self._locate_tile(level, first_position // WIDTH)
         offset, count = first_position % WIDTH, 1 << depth_in_tile
-        hashes = self._get_tile_content(tile)
+        hashes = self.read_tile(tile)
         return merkle_root(
             [hashes[32 * index : 32 * index + 32] for index in range(offset, offset + count)]
         )
@@ -138,7 +150,7 @@ class TileLog(MerkleProver):
         invariant(0 <= height < self.size, "the height is beyond the end of the log", height=height)
         index, offset = divmod(height, WIDTH)
         tile = Tile(level=None, index=index, width=min(WIDTH, self.size - index * WIDTH))
-        bundle = self._get_tile_content(tile)
+        bundle = self.read_tile(tile)
         entry = bundle[offset * ENTRY_BYTES : (offset + 1) * ENTRY_BYTES]
         length_prefix, block_hash = entry[:2], entry[2:]
         if length_prefix != LINK_BYTES.to_bytes(2, "big"):
@@ -151,7 +163,8 @@ class TileLog(MerkleProver):
         count = self.size >> 8 * level
         return Tile(level, index, min(WIDTH, count - index * WIDTH))
 
-    def _get_tile_content(self, tile: Tile) -> bytes:
+    def read_tile(self, tile: Tile) -> bytes:
+        """Return a tile's unverified content, which stays cached."""
         content = self._tiles.get(tile)
         if content is None:
             content = self._tiles[tile] = self._fetch_tile(tile)

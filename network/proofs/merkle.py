@@ -115,6 +115,18 @@ class MerkleProver:
         )
         return self._range_root(0, size)
 
+    def peaks(self, size: int) -> bytes:
+        """Return the concatenated roots of the complete subtrees of the first `size` leaves,
+        largest first.
+        """
+        invariant(0 <= size <= self.size, "tree size out of range", size=size)
+        return b"".join(
+            [
+                self._subtree_root(depth, first_leaf >> depth)
+                for first_leaf, depth in _split_into_subtrees(0, size)
+            ]
+        )
+
     def path(self, index: int, size: int) -> tuple[bytes, ...]:
         """Return the inclusion path of leaf `index` in the tree of the first `size` leaves, leaf
         upwards.
@@ -212,17 +224,25 @@ class Log(MerkleProver):
                 self._levels.append(bytearray())
             self._levels[depth] += sha256(b"\x01" + self._levels[depth - 1][-64:]).digest()
 
+    def extend(self, leaves: bytes) -> None:
+        """Append concatenated leaf hashes, which is faster than appending each."""
+        invariant(len(leaves) % 32 == 0, "a leaf hash is not 32 bytes")
+        depth, nodes = 0, leaves
+        while nodes:
+            if depth == len(self._levels):
+                self._levels.append(bytearray())
+            level = self._levels[depth]
+            unpaired_node = bytes(level[-32:]) if self.size >> depth & 1 else b""
+            level += nodes
+            children = unpaired_node + nodes
+            nodes = level_above(children[: len(children) - len(children) % 64])
+            depth += 1
+        self.size += len(leaves) // 32
+        self._root = None
+
     def peaks(self, size: int) -> bytes:
-        """Return the concatenated roots of the complete subtrees of the first `size` leaves,
-        largest first.
-        """
-        invariant(self.begin <= size <= self.size, "tree size out of range", size=size)
-        return b"".join(
-            [
-                self._subtree_root(depth, first_leaf >> depth)
-                for first_leaf, depth in _split_into_subtrees(0, size)
-            ]
-        )
+        invariant(self.begin <= size, "tree size out of range", size=size)
+        return super().peaks(size)
 
     def prune(self, begin: int) -> None:
         """Prune the first `begin` leaves, keeping only the roots of their complete subtrees."""

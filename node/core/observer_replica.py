@@ -32,7 +32,7 @@ from tallystick.node.core.events import (
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.messages import CATCH_UP_MESSAGE, BelowSnapshot, Blocks
 from tallystick.node.core.outage_timers import StallTimes
-from tallystick.node.core.ports import Store, VerifyVote
+from tallystick.node.core.ports import HistoryIndex, Store, VerifyVote
 from tallystick.node.core.stall_diagnosis import refine_stall_report
 from tallystick.node.core.status import NodeStatus
 from tallystick.node.core.sync.catch_up import CatchUp
@@ -57,9 +57,10 @@ class ObserverReplica:
         store: Store,
         now_ms: int,
         verify: VerifyVote = verify_vote,
+        history_index: HistoryIndex | None = None,
     ) -> None:
         self.node_id = me
-        self.ledger = Ledger(genesis, store)
+        self.ledger = Ledger(genesis, store, history_index)
         self.reader = LedgerReader(self.ledger)
         self.catch_up = CatchUp(self.ledger, verify)
         self.peers_up: set[NodeId] = set()

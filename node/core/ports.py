@@ -54,6 +54,22 @@ class Store(Protocol):
         ...
 
 
+class HistoryIndex(Protocol):
+    """An untrusted cache of the history tree's group roots, which the core uses only at startup."""
+
+    def read_roots(self, groups: range) -> bytes:
+        """Return 32 bytes for each group: its root, or zeros if that is unknown."""
+        ...
+
+    def write_roots(self, first_group: int, roots: bytes) -> None:
+        """Try to save the concatenated roots of consecutive groups."""
+        ...
+
+    def discard(self) -> None:
+        """Forget every root."""
+        ...
+
+
 class VoteSigner(Protocol):
     """Signs with the node's Ed25519 vote key. Callers consult the double-sign guard first."""
 

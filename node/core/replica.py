@@ -15,7 +15,7 @@ from tallystick.network.wire.frames import Channel, unpack
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.keys import verify_vote
-from tallystick.node.core import epoch_change, events, recovery
+from tallystick.node.core import epoch_change, events, ports, recovery
 from tallystick.node.core.block_time import WallClockTracker
 from tallystick.node.core.effect_collector import AfterSyncWork, Step
 from tallystick.node.core.effects import Effects, Halt, TraceEvent
@@ -32,7 +32,6 @@ from tallystick.node.core.mempool.prechecks import create_mempool
 from tallystick.node.core.messages import BODY_MESSAGE, Probe
 from tallystick.node.core.outage_timers import StallTimes
 from tallystick.node.core.peers import Peers
-from tallystick.node.core.ports import GuardRecord, SelectKeys, Store, VerifyVote, VoteSigner
 from tallystick.node.core.progress_monitor import ProgressMonitor
 from tallystick.node.core.proposals.block_builder import BlockBuilder
 from tallystick.node.core.proposals.leader_monitor import LeaderMonitor
@@ -57,14 +56,15 @@ class Replica:
     def __init__(
         self,
         genesis: Genesis,
-        store: Store,
-        signer: VoteSigner,
-        guard: GuardRecord,
+        store: ports.Store,
+        signer: ports.VoteSigner,
+        guard: ports.GuardRecord,
         now_ms: int,
-        verify: VerifyVote = verify_vote,
+        verify: ports.VerifyVote = verify_vote,
+        history_index: ports.HistoryIndex | None = None,
     ) -> None:
         self.node_id = signer.node
-        self.ledger = Ledger(genesis, store)
+        self.ledger = Ledger(genesis, store, history_index)
         self.reader = LedgerReader(self.ledger)
         self.pool = pool = create_mempool(self.ledger, self.node_id)
         self.clock = clock = WallClockTracker(final_ms=now_ms)
@@ -86,7 +86,7 @@ class Replica:
         self._pending_age = PendingAge(pool)
         self._progress = ProgressMonitor(self._pending_age, self.ledger.height)
         self.round_trips = RoundTripMeter(self.peers)
-        self.select_keys: SelectKeys = lambda _: self.checkpoints.signer
+        self.select_keys: ports.SelectKeys = lambda _: self.checkpoints.signer
         """Called at each epoch change, before anything is signed in the new epoch."""
         self.halted: str | None = None
         self._after_sync_work: dict[int, AfterSyncWork] = {}

@@ -57,7 +57,7 @@ def find_difference(
             location = locations[name]
             if location.backup:  # the other side is often its node, which has the keys
                 location = replace(location, keys=keys)
-            store, _ = stack.enter_context(open_ledger_location(location))
+            store, _ = stack.enter_context(open_ledger_location(location, progress))
             sides.append(StoredLedger(name, store))
         folder = Path(stack.enter_context(TemporaryDirectory(prefix="tallystick-")))
         left, right = sides

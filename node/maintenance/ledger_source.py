@@ -1,6 +1,5 @@
 """Opens the ledger that an operator names: a node configuration, a data directory or a backup."""
 
-import shutil
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -16,17 +15,18 @@ from tallystick.node.maintenance.atomic_swap import find_unfinished_operation
 from tallystick.node.maintenance.backup.manifest import GENESIS, MANIFEST, read_manifest
 from tallystick.node.maintenance.backup.restore import copy_backup_rows
 from tallystick.node.maintenance.ports import WritableStore
-from tallystick.node.maintenance.store_factory import Keys, create_scratch_store, open_ledger
+from tallystick.node.maintenance.store_factory import (
+    Keys,
+    clear_scratch_folder,
+    create_scratch_store,
+    open_ledger,
+)
+from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
 from tallystick.node.storage.folder_lock import FolderInUse, FolderLock, FolderNotWritable
 from tallystick.node.storage.guard_file import GuardFile
 from tallystick.node.storage.key_sources import open_keys
 from tallystick.node.storage.store_factory import NodeStore
 from tallystick.node.storage.temporary_copy import open_temporary_copy
-
-SCRATCH_DIR_NAME = "scratch"
-"""Name of the directory next to a ledger that holds a command's temporary files. It is deleted
-afterwards.
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +151,7 @@ def lock_for_reading(folder: Path) -> Iterator[tuple[Path, FolderLock]]:
 
 @contextmanager
 def open_ledger_location(
-    location: LedgerLocation,
+    location: LedgerLocation, progress: Progress = ignore_progress
 ) -> Iterator[tuple[NodeStore, Callable[[], WritableStore]]]:
     """Open a ledger or a backup for reading. Yield it together with a function that creates an
     empty scratch database, which is deleted on exit.
@@ -166,13 +166,11 @@ def open_ledger_location(
             stack.callback(store.close)
             manifest = read_manifest(location.folder)
             copy_backup_rows(
-                store, location.folder, manifest, location.genesis, backup_keys=location.keys
+                store, location.folder, manifest, location.genesis, progress, location.keys
             )
         else:
             folder, lock = stack.enter_context(lock_for_reading(location.folder))
-            scratch = folder / SCRATCH_DIR_NAME
-            shutil.rmtree(scratch, ignore_errors=True)  # left over from a killed run
-            stack.callback(shutil.rmtree, scratch, ignore_errors=True)
+            scratch = stack.enter_context(clear_scratch_folder(folder))
             store = open_ledger(folder, location.keys, lock)
             stack.callback(store.close)
         yield store, lambda: create_scratch_store(scratch / "again")

@@ -171,7 +171,9 @@ class EncryptedStore(StagingStore):
     def _scan_durable(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the durable rows with `prefix`, from memory and from disk."""
         table_prefix = prefix[:1]
-        rows = self._decrypt_rows(self._backing.scan(table_prefix), prefix)
+        rows = self._decrypt_rows(
+            self._backing.scan(self._key_hasher.to_stored_prefix(prefix)), prefix
+        )
         resident_prefixes = (b"", self._resident_prefix, *INTERNAL_TABLES)
         if self._resident_prefix is None or table_prefix not in resident_prefixes:
             return rows

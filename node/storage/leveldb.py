@@ -27,6 +27,7 @@ from tallystick.node.storage.bloom_filter import FILTER_BYTES, TableKeyFilter
 from tallystick.node.storage.folder_lock import FolderLock
 from tallystick.node.storage.page_files import PageFiles
 from tallystick.node.storage.resident_table import chunk_rows
+from tallystick.node.storage.seek_reader import SeekReader
 from tallystick.node.storage.wal_repair import drop_torn_write
 from tallystick.node.storage.write_overlay import (
     Pairs,
@@ -81,8 +82,8 @@ class LevelStore(StagingStore):
         data folder.
 
         A caller that already holds the lock passes it as `held`. `filtered_table` is the prefix of
-        a table in which most lookups miss; `find_missing_keys` serves it from an in-memory Bloom
-        filter. A database that is never opened again may set `durable` to False, which skips
+        a table in which most lookups miss; it is read through a Bloom filter and a
+        `SeekReader`. A database that is never opened again may set `durable` to False, which skips
         syncing. Raises `OperationalError` if the folder is in use, the database is damaged, or it
         does not exist and `create` is False.
         """
@@ -109,6 +110,7 @@ class LevelStore(StagingStore):
                 compression=None,
             )
             self._read = partial(self._db.get, verify_checksums=True)
+            self._seek_reader = SeekReader(self._db)
             self._page_files = PageFiles(path, self._read)
             sync_folder(folder)
         except (plyvel.Error, OSError, OperationalError) as error:
@@ -123,7 +125,12 @@ class LevelStore(StagingStore):
         if value is not _UNKNOWN:
             return value  # type: ignore[return-value]  # the overlay holds bytes or None
         try:
-            row = self._read(key)
+            if self._filter is None or key[:1] != self._filter.table:
+                row = self._read(key)
+            elif self._filter.find_missing_keys([key]):
+                return None
+            else:
+                row = self._seek_reader.read_row(key)
         except plyvel.Error as error:
             raise OperationalError(
                 f"the database cannot read key {key[:53].hex()}: {_format_error(error)}"

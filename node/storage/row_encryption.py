@@ -69,6 +69,13 @@ class RowKeyHasher:
         """Apply `to_stored_key` to several keys, which is faster than separate calls."""
         return opaque_names(keys, self._key, self._height_prefixes)
 
+    def to_stored_prefix(self, prefix: bytes) -> bytes:
+        """Return the prefix on disk of the rows whose keys start with `prefix`. This is the whole
+        table's, unless `prefix` is a height without its last byte.
+        """
+        is_height_range = len(prefix) == HEIGHT_NAME_BYTES - 1 and self.is_ordered(prefix)
+        return prefix if is_height_range else prefix[:1]
+
     def hash_key(self, key: bytes) -> bytes:
         """Return the table prefix plus a keyed hash of a row key, even if the key is a block
         height, which is normally left unhashed.

@@ -12,11 +12,12 @@ import os
 import shutil
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from tallystick.common.errors import OperationalError
 from tallystick.node.storage.folder_lock import IN_USE, lock_file
+from tallystick.node.storage.history_index import INDEX_FILE
 from tallystick.node.storage.keyring import KEYRING_FILES
 
 
@@ -60,6 +61,8 @@ def _populate_copy(copy_folder: Path, folder: Path) -> None:
     for name in KEYRING_FILES:
         if (folder / name).exists():
             shutil.copyfile(folder / name, copy_folder / name)
+    with suppress(OSError):  # it only saves time
+        shutil.copyfile(folder / INDEX_FILE, copy_folder / INDEX_FILE)
     if not (folder / "ledger").exists():
         return  # reported when the copy is opened
     (copy_folder / "ledger").mkdir()

@@ -46,6 +46,7 @@ from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.maintenance.store_factory import create_scratch_store
+from tallystick.node.storage.leveldb import WRITE_BUFFER_BYTES
 from vectors.examples import CREATED_MS, ExampleNetwork, sign_digest
 
 HOUR_MS: Final = 3_600_000
@@ -148,7 +149,7 @@ class BenchLedger:
         prefill: Prefill | None = None,
     ) -> None:
         """Create the ledger. The rows that do not fit into the network's set become the bank's."""
-        self.store = create_scratch_store(folder)
+        self.store = create_scratch_store(folder, WRITE_BUFFER_BYTES)
         self.ledger = Ledger(NETWORK.genesis, self.store)
         self.account_ids = account_ids(accounts)
         records = build_level_records(self.ledger, level)

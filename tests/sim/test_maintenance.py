@@ -199,11 +199,11 @@ def test_installed_ledger_with_missing_id_is_detected(joined_simulation: Simulat
     incomplete_rows = {key: value for key, value in rows.items() if key != id_row}
     with pytest.raises(Violation, match=r"I8.*forgot who took an id"):
         world.chain.on_ledger_installed("torn", Ledger(world.genesis, SimStore(incomplete_rows)))
-    link_key = schema.height_key(schema.LINK, 2)
+    store = SimStore(rows)
+    ledger = Ledger(world.genesis, store)
+    store.write([{schema.height_key(schema.LINK, 2): bytes(32)}])
     with pytest.raises(Violation, match=r"I2.*another block at 2"):
-        world.chain.on_ledger_installed(
-            "other", Ledger(world.genesis, SimStore({**rows, link_key: bytes(32)}))
-        )
+        world.chain.on_ledger_installed("other", ledger)
 
 
 def test_older_ledger_must_keep_first_use_of_reused_id(

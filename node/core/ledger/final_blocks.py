@@ -6,15 +6,16 @@ Old blocks may have been pruned, or never stored if the node joined from a snaps
 """
 
 from tallystick.common.errors import OperationalError
-from tallystick.network.proofs.merkle import Log
 from tallystick.network.proofs.merkle import leaf_hash as tree_leaf
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.blocks import Header, compute_link
 from tallystick.network.wire.ids import Height, Link
 from tallystick.node.core.ledger import pruning_boundary, schema
 from tallystick.node.core.ledger.block_record import BLOCK_RECORD, BlockRecord
+from tallystick.node.core.ledger.history_tree import HistoryTree
 from tallystick.node.core.ledger.pruning_boundary import PruningBoundary
 from tallystick.node.core.ledger.write_buffer import WriteBuffer
+from tallystick.node.core.ports import HistoryIndex
 
 
 class FinalBlocks:
@@ -43,7 +44,7 @@ class FinalBlocks:
         """The certificate of the last final block, or None at height 0."""
         self.time_ms = created_ms
         """The timestamp of the last final block."""
-        self.history = Log()
+        self.history = HistoryTree(rows)
         """The Merkle tree of all block hashes."""
         self.pruning_boundary = pruning_boundary.load_boundary(rows.store)
         """The pruning boundary, or None if all blocks are stored."""
@@ -62,7 +63,7 @@ class FinalBlocks:
         stored = self._rows.get(schema.height_key(schema.BLOCK, height))
         return None if stored is None else BLOCK_RECORD.decode(stored)
 
-    def load(self, final_row: bytes) -> BlockRecord | None:
+    def load(self, final_row: bytes, index: HistoryIndex | None) -> BlockRecord | None:
         """Load the last final block from the database and return it, or return None if the chain
         has no blocks yet.
 
@@ -78,11 +79,32 @@ class FinalBlocks:
             self.header = record.header
             self.certificate = record.certificate
             self.time_ms = record.header.time_ms
-        self.history = pruning_boundary.load_history(self._rows.store)
         hash_matches = record is None or compute_link(record.header, record.result) == self.link
-        if self.history.size != self.height + 1 or not hash_matches:
+        is_last = self._rows.get(schema.height_key(schema.LINK, self.height + 1)) is None
+        if not (hash_matches and is_last and self._load_history(index)):
             raise OperationalError("the stored block hashes do not match the last final block")
         return record
+
+    def _load_history(self, index: HistoryIndex | None) -> bool:
+        """Load the history tree, rebuilding a wrong index. Return whether the tree is correct."""
+        self.history = self._build_history(index)
+        if index is not None and not self._is_history_certified():
+            index.discard()
+            self.history = self._build_history(index)
+        return self._is_history_certified()
+
+    def _build_history(self, index: HistoryIndex | None) -> HistoryTree:
+        history = HistoryTree(self._rows, self.pruning_boundary)
+        history.load(self.height + 1, index)
+        return history
+
+    def _is_history_certified(self) -> bool:
+        """Return whether the tree has the hashes that the last block commits to, and its own."""
+        history = self.history
+        if self.header is None or history.begin > self.height:  # genesis, or a state snapshot
+            return history.size == self.height + 1
+        last_hash = self._rows.get(schema.height_key(schema.LINK, self.height))
+        return last_hash == self.link and history.root(self.height) == self.header.history_root
 
     def initialize(self, block_hash: Link) -> None:
         """Initialize a new chain at height 0."""
@@ -98,5 +120,5 @@ class FinalBlocks:
     def advance_pruning_boundary(self, boundary: PruningBoundary) -> None:
         """Record that the blocks up to the given boundary are being pruned from the database."""
         self.pruning_boundary = boundary
-        self.history.prune(boundary.first)
+        self.history.prune(boundary.first, boundary.peaks)
         self.complete_from_height = max(self.complete_from_height, boundary.first)

@@ -54,7 +54,7 @@ from tallystick.node.core.ledger.final_blocks import FinalBlocks
 from tallystick.node.core.ledger.speculative_state import Layer, LayeredState, find_descendants
 from tallystick.node.core.ledger.state_loader import check_network
 from tallystick.node.core.ledger.write_buffer import WriteBuffer
-from tallystick.node.core.ports import Pairs, Store
+from tallystick.node.core.ports import HistoryIndex, Pairs, Store
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -66,10 +66,13 @@ class Ledger:
     A ledger belongs to one lane (consensus group).
     """
 
-    def __init__(self, genesis: Genesis, store: Store) -> None:
+    def __init__(
+        self, genesis: Genesis, store: Store, history_index: HistoryIndex | None = None
+    ) -> None:
         """Load the ledger from the database, or initialize it if the database is empty.
 
-        Raises `OperationalError` if the ledger is damaged or belongs to another network.
+        Without `history_index`, this reads every block hash. Raises `OperationalError` if the
+        ledger is damaged or belongs to another network.
         """
         self.genesis = genesis
         self.chain = chain_of(genesis_hash(genesis))
@@ -93,7 +96,7 @@ class Ledger:
         else:
             check_network(store, genesis)
             try:
-                self._load(final_row)
+                self._load(final_row, history_index)
             except (OperationalError, InvariantError, Refused, ValueError, OverflowError) as error:
                 # ValueError covers msgspec's errors, and also invalid seeds and heights in corrupt
                 # rows.
@@ -112,11 +115,11 @@ class Ledger:
         self.rows.unsaved[schema.height_key(schema.LINK, 0)] = link
         self.rows.unsaved[schema.FINAL] = bytes(8) + link
 
-    def _load(self, final_row: bytes) -> None:
+    def _load(self, final_row: bytes, history_index: HistoryIndex | None) -> None:
         """Rebuild the Merkle trees from the database and verify them against the last certified
         state root.
         """
-        record = self.blocks.load(final_row)
+        record = self.blocks.load(final_row, history_index)
         self.state.load_state_tree()
         if record is not None and self.state.root != record.result.state_root:
             raise OperationalError("the stored state does not match the certified state root")

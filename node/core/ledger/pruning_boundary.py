@@ -12,8 +12,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from tallystick.common.errors import OperationalError
-from tallystick.network.proofs.merkle import Log, Peaks, leaf_hash
+from tallystick.network.proofs.merkle import Peaks, leaf_hash
 from tallystick.network.wire.blocks import NO_CHANGE, Header, Result, compute_link
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.ids import Link
@@ -78,24 +77,6 @@ def first_complete_height(store: Store) -> int:
     """
     stored = store.get(schema.COMPLETE_FROM)
     return max(first_stored_height(store), int.from_bytes(stored or b"", "big"))
-
-
-def load_history(store: Store) -> Log:
-    """Rebuild the Merkle tree of block hashes from the database, starting after the last pruned
-    block. Raises `OperationalError` if a hash is missing.
-    """
-    boundary = load_boundary(store)
-    history = Log() if boundary is None else Log(begin=boundary.first, peaks=boundary.peaks)
-    for key, block_hash in store.scan(schema.LINK):
-        height = schema.height_from_key(key)
-        if height < history.begin:
-            continue  # the genesis hash is always kept
-        if height != history.size:
-            raise OperationalError(
-                f"the block hash for height {history.size} is missing from the database"
-            )
-        history.append(leaf_hash(block_hash))
-    return history
 
 
 def first_stored_window_row(store: Store) -> tuple[int, int]:

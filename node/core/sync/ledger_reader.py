@@ -450,10 +450,8 @@ class LedgerReader:
             raise self._pruned_error(
                 f"This node has block hashes only from height {ledger.first} onward."
             )
-        heights = range(first, min(first + count, ledger.height + 1))
-        rows = [ledger.store.get(schema.height_key(schema.LINK, height)) for height in heights]
-        message = "the hash of a final block is missing from the database"
-        return b"".join([require_present(row, message) for row in rows])
+        end = min(first + count, ledger.height + 1)
+        return b"".join(ledger.blocks.history.read_block_hashes(first, end))
 
     def _get_proven_block(self, height: int) -> _ProvenBlock:
         if 0 < height < self._ledger.first:  # even if it is still cached

@@ -23,8 +23,8 @@ MANIFEST: Final = "manifest.json"
 GENESIS: Final = "genesis.json"
 SERIES_LABEL: Final = "series.json"
 """Identifies a rotated backup's owner. A restore does not need it."""
-MANIFEST_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Manifest size limit, enough for a 1 TB backup at 200 bytes per 4 MiB segment."""
+MANIFEST_BYTES_MAX: Final = 4 * 1024**3
+"""Manifest size limit, enough for a 100 TB backup at 170 bytes per 4 MiB segment."""
 
 _DIGEST = Tag(b"tallystick/backup")
 CERTIFICATE: Codec[Certificate] = Codec(Certificate, bytes_max=16 * 1024)
@@ -75,8 +75,14 @@ def add_digest(manifest: Manifest) -> Manifest:
 
 
 def encode_manifest(manifest: Manifest) -> bytes:
-    """Return the bytes of `manifest.json`."""
-    return msgspec.json.format(_encoder.encode(manifest), indent=2) + b"\n"
+    """Return the bytes of `manifest.json`. Raises `OperationalError` if it could not be read."""
+    data = msgspec.json.format(_encoder.encode(manifest), indent=2) + b"\n"
+    if len(data) > MANIFEST_BYTES_MAX:
+        raise OperationalError(
+            f"the ledger is too large for a backup: {MANIFEST} would exceed {MANIFEST_BYTES_MAX} "
+            "bytes. Prune the ledger first"
+        )
+    return data
 
 
 def read_manifest(folder: Path) -> Manifest:
@@ -85,8 +91,11 @@ def read_manifest(folder: Path) -> Manifest:
     """
     path = folder / MANIFEST
     try:
+        size = path.stat().st_size
+        if size > MANIFEST_BYTES_MAX:
+            raise OperationalError(f"{path} is larger than {MANIFEST_BYTES_MAX} bytes")
         with path.open("rb") as file:
-            data = file.read(MANIFEST_BYTES_MAX + 1)
+            data = file.read(size)
     except FileNotFoundError:
         raise OperationalError(
             f"{folder} is not a backup: {MANIFEST} is missing. That file is written last, so "
@@ -94,8 +103,6 @@ def read_manifest(folder: Path) -> Manifest:
         ) from None
     except OSError as error:
         raise OperationalError(f"{path}: {error.strerror}") from None
-    if len(data) > MANIFEST_BYTES_MAX:
-        raise OperationalError(f"{path} is larger than {MANIFEST_BYTES_MAX} bytes")
     try:
         manifest = _decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

@@ -9,9 +9,10 @@ double-sign guard nor the vote key, and a validator refuses to start if its guar
 restored database, which is the case once it has ever signed.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 
@@ -34,11 +35,16 @@ from tallystick.node.maintenance.backup_segments import Row, decode_segment
 from tallystick.node.maintenance.data_folder import DataFolder, read_file
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.segment_files import FILE_BYTES_MAX, decrypt_segment
-from tallystick.node.maintenance.store_factory import Keys
+from tallystick.node.maintenance.store_factory import (
+    Keys,
+    clear_scratch_folder,
+    create_scratch_store,
+)
 from tallystick.node.maintenance.verify.checked_reads import CorruptRowError, read_block
 from tallystick.node.maintenance.verify.findings import Depth, Progress, Report, ignore_progress
 from tallystick.node.maintenance.verify.procedure import verify
 from tallystick.node.storage.keyring import has_keyring
+from tallystick.node.storage.memory_store import MemoryStore
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,17 +86,23 @@ def restore_backup(
                 "away first"
             )
         manifest = read_manifest(backup)
+
+        def verify_ledger(store: Store) -> Report:
+            with clear_scratch_folder(folder) as scratch_folder:
+                scratch = partial(create_scratch_store, scratch_folder)
+                return verify_restored_ledger(
+                    store, manifest, genesis, depth, progress, check_vote, scratch
+                )
+
         if staging.is_ready:  # an earlier call verified it and was interrupted during the swap
             staging.swap_ledger()
             with closing(data_folder.ledger()) as ledger:
-                report = verify_restored_ledger(
-                    ledger, manifest, genesis, depth, progress, check_vote
-                )
+                report = verify_ledger(ledger)
             return RestoreResult(manifest, report)
         store = staging.open(from_scratch=True)
         try:
             copy_backup_rows(store, backup, manifest, genesis, progress, (*opens, *keys))
-            report = verify_restored_ledger(store, manifest, genesis, depth, progress, check_vote)
+            report = verify_ledger(store)
         except OperationalError:
             store.close()
             staging.delete()
@@ -181,11 +193,14 @@ def verify_restored_ledger(
     depth: Depth,
     progress: Progress = ignore_progress,
     check_vote: Verify = verify_vote,
+    scratch: Callable[[], WritableStore] = MemoryStore,
 ) -> Report:
     """Verify that the restored ledger is intact, certified by a quorum and consistent with the
     manifest, and return the report. Raises `OperationalError` otherwise.
     """
-    report = verify(store, genesis, max(depth, Depth.MERKLE), progress, check_vote=check_vote)
+    report = verify(
+        store, genesis, max(depth, Depth.MERKLE), progress, scratch=scratch, check_vote=check_vote
+    )
     if report.findings:
         extra_count = len(report.findings) - 1 + report.omitted_count
         suffix = f", and {extra_count} more" if extra_count else ""

@@ -27,7 +27,7 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_data import BLOCK_DATA
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.durable_batches import encode_bodies
-from tallystick.node.core.ports import Pairs
+from tallystick.node.core.ports import HistoryIndex, Pairs
 from tallystick.node.core.recovery import find_guard_error, find_ledger_generation
 from tallystick.node.core.signing_history import find_own_vote_height
 from tallystick.node.maintenance.disaster.freeze import raise_generation
@@ -58,14 +58,18 @@ class ApplyResult:
 
 
 def apply_plan(
-    plan: Plan, store: WritableStore, guard: WritableGuard, node_id: NodeId
+    plan: Plan,
+    store: WritableStore,
+    guard: WritableGuard,
+    node_id: NodeId,
+    history_index: HistoryIndex | None = None,
 ) -> ApplyResult:
     """Prepare a stopped validator to resume from the plan's tip.
 
     The call may be repeated, also after a crash. Raises `OperationalError`, and changes nothing, if
     the plan is outdated or the validator could sign twice in the plan's generation.
     """
-    ledger = Ledger(plan.genesis, store)
+    ledger = Ledger(plan.genesis, store, history_index)
     epoch = ledger.members.epoch
     file_record = guard.read()
     stored_record = store.get(schema.GUARD)

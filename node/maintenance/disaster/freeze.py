@@ -20,7 +20,7 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_data import BLOCK_DATA, has_matching_ids
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
-from tallystick.node.core.ports import Pairs, SelectKeys, VoteSigner
+from tallystick.node.core.ports import HistoryIndex, Pairs, SelectKeys, VoteSigner
 from tallystick.node.core.recovery import find_guard_error, find_ledger_generation
 from tallystick.node.core.signing_history import find_own_vote_height
 from tallystick.node.maintenance.disaster.report import (
@@ -48,6 +48,7 @@ def freeze_validator(
     *,
     never_voted: bool = False,
     select_keys: SelectKeys = lambda _: None,
+    history_index: HistoryIndex | None = None,
 ) -> SignedReport:
     """Move a stopped validator into the next generation, and return its signed report.
 
@@ -58,7 +59,7 @@ def freeze_validator(
 
     Raises `OperationalError`, and changes nothing, if the signing history may be incomplete.
     """
-    ledger = Ledger(genesis, store)
+    ledger = Ledger(genesis, store, history_index)
     _check_signing_history(ledger, guard, signer.node, never_voted)
     select_keys(ledger.members)
     double_sign_guard = DoubleSignGuard(ledger.members.epoch, store.get(schema.GUARD))

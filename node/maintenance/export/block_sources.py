@@ -13,6 +13,7 @@ from tallystick.node.maintenance.node_client import NodeClient
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.replay.history import History
 from tallystick.node.maintenance.replay.history_sources import open_history
+from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,14 +31,14 @@ class Sources:
 
 @contextmanager
 def open_block_source(
-    sources: Sources, settings: NodeConfig | None
+    sources: Sources, settings: NodeConfig | None, progress: Progress = ignore_progress
 ) -> Iterator[ChainedBlockSource]:
     """Open the folders and, if there is a token, the running node that `settings` describe."""
     if sources.token is None:
         if sources.node is not None or sources.certificate is not None:
             raise OperationalError("reading from a running node requires --token")
         history_context = open_history(
-            sources.folders, sources.config, sources.genesis, sources.keys
+            sources.folders, sources.config, sources.genesis, sources.keys, progress
         )
         with history_context as (history, _):
             yield ChainedBlockSource(history)
@@ -57,7 +58,7 @@ def open_block_source(
         raise OperationalError("--genesis is required: give your own copy of the genesis file")
     with ExitStack() as stack:
         if sources.folders:
-            history_context = open_history(sources.folders, None, genesis, sources.keys)
+            history_context = open_history(sources.folders, None, genesis, sources.keys, progress)
             history, _ = stack.enter_context(history_context)
         else:
             history = History(read_genesis(genesis))

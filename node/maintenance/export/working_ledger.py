@@ -42,8 +42,6 @@ from tallystick.node.maintenance.verify.validator_sets import Epochs
 
 UNSAVED_ROWS_MAX: Final = 8_192
 """The number of changed rows at which they move from memory to the temporary database."""
-WRITE_BUFFER_BYTES: Final = 4 * 1024 * 1024
-"""The temporary database's memtable, about 20,000 payments. A node's would grow to twice 48 MB."""
 
 
 @contextmanager
@@ -51,7 +49,7 @@ def temporary_store(parent: Path | None) -> Iterator[WritableStore]:
     """Yield an empty, encrypted database in `parent`, or in the machine's temporary directory."""
     with (
         TemporaryDirectory(prefix="tallystick-export-", dir=parent) as folder,
-        closing(create_scratch_store(Path(folder), WRITE_BUFFER_BYTES)) as store,
+        closing(create_scratch_store(Path(folder))) as store,
     ):
         yield store
 

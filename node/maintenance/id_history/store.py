@@ -48,9 +48,7 @@ RANGE_BYTES_MAX: Final = 512 * 1024
 WRITE_BUFFER_BYTES: Final = 16 * 1024 * 1024
 """Size of the memtable, about 100,000 ids."""
 FILTER_SIZES: Final = tuple(megabytes << 20 for megabytes in (16, 32, 64, 128))
-"""The sizes of the in-memory Bloom filter. LevelDB compacts a file after a few hundred lookups have
-missed in it, even if its own filter answered them, so lookups of new ids must rarely reach it.
-"""
+"""The sizes of the in-memory Bloom filter. An id that passes it costs a read in every level."""
 DISK_BYTES_PER_FILTER_BYTE: Final = 32
 """Gives about 40 bits per id, so that one lookup in 40 reaches LevelDB."""
 UNCHECKED_SPANS_MAX: Final = 256

@@ -79,6 +79,10 @@ The state is verified only as a whole, so a faulty source could send rows almost
 """
 
 
+STATE_TRANSACTIONS_PER_S = 1_000
+"""This many certified transactions add a second, because each adds an entry to the state."""
+
+
 STATE_SECONDS_GROWTH = 4
 """Factor by which that time grows for each further source, so that a state of any size arrives."""
 
@@ -128,7 +132,7 @@ class SnapshotFetcher:
     """The first block that each validator claims to have, if it has refused an earlier one."""
     _tried_state_sources: set[NodeId] = field(default_factory=set)
     """Validators that were asked for the state. Each gets one attempt before any gets another."""
-    _state_seconds_max: float = STATE_SECONDS_MAX
+    _state_time_factor: int = 1
     _restarts: int = 0
     _turn: int = 0
     _failures: int = 0
@@ -487,12 +491,14 @@ class SnapshotFetcher:
         """Download the state from `source`. Return False if the download must be restarted."""
         has_failed_once = False
         self._tried_state_sources.add(source)
-        deadline_s = self.clock_s() + self._state_seconds_max
+        allowed_s = STATE_SECONDS_MAX + builder.transaction_count // STATE_TRANSACTIONS_PER_S
+        allowed_s *= self._state_time_factor
+        deadline_s = self.clock_s() + allowed_s
         while (download := builder.state_download_progress) is not None:
             _, height, chunk_number = download
             if self.clock_s() > deadline_s:
-                _log.warning("state too slow", source=source, seconds=self._state_seconds_max)
-                self._state_seconds_max *= STATE_SECONDS_GROWTH
+                _log.warning("state too slow", source=source, seconds=allowed_s)
+                self._state_time_factor *= STATE_SECONDS_GROWTH
                 builder.discard_state()
                 break
             response = await self._request_with_retry(source, StateRequest(height, chunk_number))

@@ -220,6 +220,11 @@ class SnapshotBuilder:
         """Height of the last stored block."""
         return self._progress.height
 
+    @property
+    def transaction_count(self) -> int:
+        """Number of transactions in the stored blocks, all of which are certified."""
+        return self._progress.transactions
+
     def import_outlines(self, response: Outlines, anchor: Certificate | None = None) -> int:
         """Verify and store the next range of downloaded block outlines (blocks without their
         transactions). Return the number of blocks, or 0 if the sender had none.

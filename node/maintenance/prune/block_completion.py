@@ -40,6 +40,7 @@ from tallystick.node.core.messages import Blocks, BlocksRequest, Outlines
 from tallystick.node.core.ports import Pairs, Store
 from tallystick.node.core.sync.block_outlines import build_outline, has_all_transactions
 from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES
+from tallystick.node.maintenance.height_set import HeightSet
 from tallystick.node.maintenance.ports import SnapshotSources, WritableStore
 from tallystick.node.maintenance.prune.archive import ArchivedBlocks
 from tallystick.node.maintenance.verify.checked_reads import (
@@ -159,23 +160,23 @@ class LocalBlocks:
 
 def fill_missing_transactions(
     store: WritableStore, find_records: RecordFinder, progress: Progress = ignore_progress
-) -> list[int]:
+) -> HeightSet:
     """Fill in the transactions of blocks that were stored without them. Return the heights of the
-    blocks that are still incomplete, highest first.
+    blocks that are still incomplete.
 
     `find_records` supplies candidate copies of each block. The ledger records that it has full
     blocks above the highest incomplete one.
     """
     first_height = first_stored_height(store)
     complete_from = first_complete_height(store)
-    incomplete_heights: list[int] = []
+    incomplete_heights = HeightSet()
     batch: Pairs = {}
     batch_bytes = 0
     for height in reversed(range(first_height, complete_from)):
         record = read_block(store, height)
         filled_record = _complete_block(record, find_records)
         if not has_all_transactions(filled_record):
-            incomplete_heights.append(height)
+            incomplete_heights.add(height)
         if filled_record is record:
             continue
         value = msgspec.msgpack.encode(filled_record)
@@ -187,7 +188,7 @@ def fill_missing_transactions(
             progress("whole blocks", complete_from - height, complete_from - first_height)
     if store.get(schema.COMPLETE_FROM) is not None:
         batch[schema.COMPLETE_FROM] = (
-            (incomplete_heights[0] + 1).to_bytes(8, "big") if incomplete_heights else None
+            (max(incomplete_heights) + 1).to_bytes(8, "big") if incomplete_heights else None
         )
     if batch:
         store.write([batch])
@@ -234,7 +235,7 @@ async def fill_from_validators(
     sources: SnapshotSources,
     progress: Progress = ignore_progress,
     since_ms: int = 0,
-) -> list[int]:
+) -> HeightSet:
     """Download the missing transactions of stored blocks from the validators, newest block first.
     Return the heights of the blocks that were completed.
 
@@ -243,7 +244,7 @@ async def fill_from_validators(
     """
     first_height = first_stored_height(store)
     complete_from = first_complete_height(store)
-    completed_heights: list[int] = []
+    completed_heights = HeightSet()
     last_height = complete_from - 1
     step = STEP_BLOCKS
     while last_height >= first_height:
@@ -260,7 +261,7 @@ async def fill_from_validators(
                 break
             step = max(1, (last_height - start_height + 1) // 2)
             continue
-        completed_heights += filled_heights
+        completed_heights.update(filled_heights)
         next_height = filled_heights[-1] + 1
         if not await _fill_range(store, sources, next_height, last_height, completed_heights):
             break
@@ -268,7 +269,7 @@ async def fill_from_validators(
         progress("whole blocks", complete_from - last_height, complete_from - first_height)
     # Without a source of records, this only updates the height from which blocks are complete.
     fill_missing_transactions(store, lambda _: ())
-    return sorted(completed_heights)
+    return completed_heights
 
 
 async def _fill_range(
@@ -276,7 +277,7 @@ async def _fill_range(
     sources: SnapshotSources,
     start_height: int,
     last_height: int,
-    completed_heights: list[int],
+    completed_heights: HeightSet,
 ) -> bool:
     """Download the missing transactions for a range of blocks, using as many requests as needed.
     Return False if no validator has the remaining blocks.
@@ -287,7 +288,7 @@ async def _fill_range(
         filled_heights = await _fill_from_any_validator(store, sources, start_height, last_height)
         if not filled_heights:
             return False
-        completed_heights += filled_heights
+        completed_heights.update(filled_heights)
         start_height = filled_heights[-1] + 1
     return True
 

@@ -6,7 +6,7 @@ atomic write. Expiry window entries are rebuilt from the blocks at the end; if t
 repeat the call. Checkpoints are not restored, because a newer checkpoint covers the old ones.
 """
 
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Container, Iterator
 from pathlib import Path
 
 import msgspec
@@ -40,6 +40,7 @@ from tallystick.node.core.sync.block_outlines import (
     has_all_transactions,
 )
 from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES, Row
+from tallystick.node.maintenance.height_set import HeightSet
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.prune.archive import Archive, ArchivedBlocks, ArchiveFile
 from tallystick.node.maintenance.prune.block_completion import fill_missing_transactions
@@ -144,19 +145,15 @@ def describe_gaps(
         first_height = file.first_height
 
 
-def describe_missing_transactions(heights: Sequence[int], archive: Archive) -> Iterator[str]:
+def describe_missing_transactions(heights: HeightSet, archive: Archive) -> Iterator[str]:
     """Yield a message for each range of blocks whose transactions are missing from both the ledger
-    and the archive.
-
-    `heights` are the heights of these blocks, highest first.
+    and the archive, highest first.
     """
     reason = f"stored without transactions, and no file of {archive.folder} contains them"
-    last = None
-    for index, height in enumerate(heights):
-        last = height if last is None else last
-        if index + 1 == len(heights) or heights[index + 1] != height - 1:
-            yield describe_heights(height, last, reason)
-            last = None
+    firsts = [height for height in heights if height - 1 not in heights]
+    lasts = [height for height in heights if height + 1 not in heights]
+    for first, last in zip(reversed(firsts), reversed(lasts), strict=True):
+        yield describe_heights(first, last, reason)
 
 
 def describe_heights(first: int, last: int, description: str) -> str:

@@ -19,6 +19,7 @@ from tallystick.node.core.ledger.pruning_boundary import HORIZON, PruningBoundar
 from tallystick.node.core.ports import Store
 from tallystick.node.core.sync.block_outlines import has_all_transactions
 from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES, Row
+from tallystick.node.maintenance.height_set import HeightSet
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.verify.checked_reads import (
     CorruptRowError,
@@ -28,14 +29,14 @@ from tallystick.node.maintenance.verify.checked_reads import (
 )
 
 
-def archive_intact_blocks(source: Store, archive: Archive, heights: range) -> set[int]:
+def archive_intact_blocks(source: Store, archive: Archive, heights: range) -> HeightSet:
     """Copy the intact blocks in a height range from a damaged ledger to the archive, and return the
     heights that were archived.
 
     `heights` must start at the ledger's first block. Blocks stored without their transactions are
     skipped.
     """
-    archived_heights: set[int] = set()
+    archived_heights = HeightSet()
     # Later blocks cannot be chained without their hashes.
     with suppress(CorruptRowError, InvariantError):
         for first_height, last_height, rows in _iter_segments(source, heights):

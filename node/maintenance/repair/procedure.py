@@ -7,6 +7,7 @@ interrupted repair resumes when run again. The double-sign guard file and the vo
 opened for writing, and the damaged ledger is kept under another name.
 """
 
+from collections.abc import Set as AbstractSet
 from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -25,6 +26,7 @@ from tallystick.node.core.ports import Store
 from tallystick.node.core.sync.block_outlines import has_all_transactions
 from tallystick.node.maintenance.atomic_swap import StagingFolder
 from tallystick.node.maintenance.data_folder import DataFolder
+from tallystick.node.maintenance.height_set import HeightSet
 from tallystick.node.maintenance.join.snapshot_download import SnapshotFetcher
 from tallystick.node.maintenance.ports import Folder, SnapshotSources, WritableStore
 from tallystick.node.maintenance.prune.archive import Archive, ArchivedBlocks
@@ -87,16 +89,16 @@ class RepairResult:
     link: bytes
     state_root: bytes
     rebuilt: bool = False
-    fetched_heights: tuple[int, ...] = ()
+    fetched_heights: AbstractSet[int] = frozenset()
     """Heights of the blocks that came from peers."""
     old_ledger_folder: Path | None = None
     """The folder of the damaged ledger; None if it was not replaced."""
     lost_batches: tuple[str, ...] = ()
-    outline_heights: tuple[int, ...] = ()
+    outline_heights: AbstractSet[int] = frozenset()
     """Heights of blocks stored as outlines because their transactions are unavailable both locally
     and from validators.
     """
-    unarchived_heights: tuple[int, ...] = ()
+    unarchived_heights: AbstractSet[int] = frozenset()
     """Heights of full blocks that exist only in the damaged ledger, because the next block is
     unavailable and they could not be archived.
     """
@@ -174,7 +176,7 @@ async def repair_locked_folder(
         _check_lost_batches(commitments, discard_pending)
 
         local_blocks = LocalBlocks(source, _open_archived_blocks(node))
-        fetched_heights: list[int] = []
+        fetched_heights = HeightSet()
         if sources is not None and (snapshot or _may_lack_early_blocks(source)):
             fetched_heights = await _initialize_from_snapshot(
                 staging, local_blocks, node, sources, progress, check_vote
@@ -199,7 +201,7 @@ async def repair_locked_folder(
         link=ledger.link,
         state_root=ledger.state.root,
         rebuilt=True,
-        fetched_heights=(*fetched_heights, *rebuilder.fetched_heights),
+        fetched_heights=fetched_heights | rebuilder.fetched_heights,
         old_ledger_folder=old_ledger_path,
         lost_batches=commitments.lost_batches,
         outline_heights=outline_heights,
@@ -249,7 +251,7 @@ async def _initialize_from_snapshot(
     sources: SnapshotSources,
     progress: Progress,
     check_vote: Verify,
-) -> list[int]:
+) -> HeightSet:
     """Initialize the new ledger from a snapshot, and return the heights whose transactions came
     from validators.
 
@@ -269,10 +271,10 @@ async def _initialize_from_snapshot(
         target.close()
     # The download failed, but the local blocks are enough to rebuild from genesis.
     staging.delete()
-    return []
+    return HeightSet()
 
 
-async def _download_snapshot(fetcher: SnapshotFetcher) -> list[int]:
+async def _download_snapshot(fetcher: SnapshotFetcher) -> HeightSet:
     """Download a snapshot and complete its blocks with transactions from local storage or
     validators. Return the heights that validators supplied.
     """
@@ -280,8 +282,8 @@ async def _download_snapshot(fetcher: SnapshotFetcher) -> list[int]:
     local_blocks = require_present(fetcher.local_blocks, "repair has no local block source")
     try:
         if not await fetcher.run():
-            return []
-        fetched_heights: list[int] = []
+            return HeightSet()
+        fetched_heights = HeightSet()
         if fill_missing_transactions(target, local_blocks.find_records, fetcher.progress):
             fetched_heights = await fill_from_validators(target, fetcher.sources, fetcher.progress)
         restore_expiry_windows(target, fetcher.genesis)
@@ -293,29 +295,27 @@ async def _download_snapshot(fetcher: SnapshotFetcher) -> list[int]:
     return fetched_heights
 
 
-def _find_outline_heights(target: Store) -> tuple[int, ...]:
+def _find_outline_heights(target: Store) -> HeightSet:
     heights = range(first_stored_height(target), first_complete_height(target))
-    return tuple(
-        [height for height in heights if not has_all_transactions(read_block(target, height))]
+    return HeightSet(
+        height for height in heights if not has_all_transactions(read_block(target, height))
     )
 
 
-def _salvage_old_blocks(
-    source: Store | None, target: Store, archive: Archive | None
-) -> tuple[int, ...]:
+def _salvage_old_blocks(source: Store | None, target: Store, archive: Archive | None) -> HeightSet:
     """Archive the damaged ledger's blocks that are older than the rebuilt ledger's first block.
     Return the heights of the intact blocks that could not be archived.
 
     Only blocks that include their transactions are considered.
     """
     if source is None:
-        return ()
+        return HeightSet()
     heights = range(find_lowest_height(source), first_stored_height(target))
-    archived_heights: set[int] = set()
+    archived_heights = HeightSet()
     if archive is not None and heights:
         archived_heights = archive_intact_blocks(source, archive, heights)
     remaining = (height for height in heights if height not in archived_heights)
-    return tuple(height for height in remaining if read_full_block(source, height) is not None)
+    return HeightSet(height for height in remaining if read_full_block(source, height) is not None)
 
 
 def _read_raft_final_height(source: Store) -> int:

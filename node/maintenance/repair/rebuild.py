@@ -24,6 +24,7 @@ from tallystick.node.core.messages import Blocks, FinalBlock
 from tallystick.node.core.ports import Store
 from tallystick.node.core.sync.block_outlines import has_all_transactions
 from tallystick.node.core.sync.catch_up import RANGE_BYTES_MAX, CatchUp
+from tallystick.node.maintenance.height_set import HeightSet
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.prune.block_completion import LocalBlocks
 from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
@@ -48,7 +49,7 @@ class LedgerRebuilder:
     verify: Verify = verify_vote
     local_blocks: LocalBlocks | None = None
     """All local sources of blocks, or None to use only `source`."""
-    fetched_heights: list[int] = field(default_factory=list)
+    fetched_heights: HeightSet = field(default_factory=HeightSet)
     """Heights of the blocks that came from peers."""
 
     async def run(self, min_height: int, progress: Progress = ignore_progress) -> Ledger:
@@ -67,7 +68,7 @@ class LedgerRebuilder:
             if bodies is None:
                 bodies = await self._fetch_peer_blocks(catch_up, first_height)
                 catch_up.on_checked(tuple([check_body(raw) for raw in bodies]))
-                self.fetched_heights.extend(range(first_height, ledger.height + 1))
+                self.fetched_heights.update(range(first_height, ledger.height + 1))
             else:
                 catch_up.on_checked(tuple([check_body(raw) for raw in bodies]))
             self._write_rows(ledger)

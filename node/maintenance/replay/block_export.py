@@ -12,9 +12,12 @@ from tallystick.network.proofs.merkle import Peaks, leaf_hash
 from tallystick.network.wire.blocks import NO_CHANGE, compute_link
 from tallystick.node.core.sync.block_ranges import RANGE_BLOCKS_MAX, RANGE_BYTES_MAX
 from tallystick.node.maintenance.replay.history import History
+from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
 
 
-def export_blocks(history: History, first: int, last: int, file: BinaryIO) -> int:
+def export_blocks(
+    history: History, first: int, last: int, file: BinaryIO, progress: Progress = ignore_progress
+) -> int:
     """Write blocks `first` to `last`, and on to the next with its own certificate. Return the
     height of that block. Raises `ReplayError` if a block is missing.
     """
@@ -25,6 +28,7 @@ def export_blocks(history: History, first: int, last: int, file: BinaryIO) -> in
         file.write(
             EXPORT_HEADER.pack(block_range.blocks[0].header.height, height, len(data)) + data
         )
+        progress("blocks", height - first + 1, last - first + 1)
     return height
 
 

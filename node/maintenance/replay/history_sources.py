@@ -18,12 +18,17 @@ from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.replay.history import History
 from tallystick.node.maintenance.replay.state_snapshots import list_snapshots
 from tallystick.node.maintenance.store_factory import Keys
+from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
 from tallystick.node.storage.keyring import has_keyring
 
 
 @contextmanager
 def open_history(
-    folders: Sequence[Path], config: Path | None, genesis: Path | None, key_sources: Sequence[str]
+    folders: Sequence[Path],
+    config: Path | None,
+    genesis: Path | None,
+    key_sources: Sequence[str],
+    progress: Progress = ignore_progress,
 ) -> Iterator[tuple[History, Keys]]:
     """Open all sources, and yield their combined history and all keys, with the node's key last.
 
@@ -54,7 +59,7 @@ def open_history(
     unique_folders = {path.resolve(): path for path in (*folders, *optional_folders)}
     with ExitStack() as stack:
         for resolved_path, folder in unique_folders.items():
-            has_content = _add_sources_from_folder(history, folder, keys, stack)
+            has_content = _add_sources_from_folder(history, folder, keys, stack, progress)
             if not has_content and resolved_path in required_paths:
                 raise OperationalError(
                     f"{folder} does not contain a ledger, a backup, an archive or snapshots"
@@ -62,14 +67,16 @@ def open_history(
         yield history, keys
 
 
-def _add_sources_from_folder(history: History, folder: Path, keys: Keys, stack: ExitStack) -> bool:
+def _add_sources_from_folder(
+    history: History, folder: Path, keys: Keys, stack: ExitStack, progress: Progress
+) -> bool:
     """Add everything that a folder contains, and return whether there was anything."""
     is_backup = (folder / MANIFEST).is_file()
     has_ledger = is_backup or (folder / "ledger").is_dir()
     if has_ledger:
         ledger_keys = keys if is_backup or has_keyring(folder) else ()
         location = LedgerLocation(folder, history.genesis, is_backup, ledger_keys)
-        ledger = stack.enter_context(open_ledger_location(location))[0]
+        ledger = stack.enter_context(open_ledger_location(location, progress))[0]
         history.add_ledger(str(folder), ledger)
     archive = Archive(folder, keys)
     snapshots = list_snapshots(folder, keys)

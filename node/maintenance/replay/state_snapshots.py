@@ -26,7 +26,9 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Parameters
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BlockRecord
-from tallystick.node.core.ledger.pruning_boundary import PruningBoundary, load_history
+from tallystick.node.core.ledger.history_tree import HistoryTree
+from tallystick.node.core.ledger.pruning_boundary import PruningBoundary, load_boundary
+from tallystick.node.core.ledger.write_buffer import WriteBuffer
 from tallystick.node.core.ports import Store
 from tallystick.node.maintenance.backup_segments import SEGMENT, SEGMENT_BYTES, Row
 from tallystick.node.maintenance.data_folder import read_file, write_file
@@ -147,8 +149,9 @@ class StoredState:
 
     def head(self) -> Head:
         try:
-            history = load_history(self.store)
-            if not history.begin <= self.height + 1 <= history.size:
+            history = HistoryTree(WriteBuffer(self.store), load_boundary(self.store))
+            history.load(self.height + 1)
+            if history.size != self.height + 1:
                 raise OperationalError(f"the stored block hashes do not reach block {self.height}")
             peaks = history.peaks(self.height + 1)
             return create_snapshot_head(self.store, read_block(self.store, self.height), peaks)

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from tallystick.common.errors import InvariantError, OperationalError
 from tallystick.contracts import id_reservation_ms
 from tallystick.contracts.replay_protection import ID_NOT_CONSUMED_REASONS
-from tallystick.network.proofs.merkle import Log, merkle_root
+from tallystick.network.proofs.merkle import Peaks, merkle_root
 from tallystick.network.proofs.merkle import leaf_hash as tree_leaf
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import EPOCH_STEP, OUTCOME, EpochStep, Outcome
@@ -23,7 +23,7 @@ from tallystick.network.proofs.state_map import StateMap
 from tallystick.network.wire.blocks import NO_CHANGE, VERSION, compute_link
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
+from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.membership import EpochMembers
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.ledger import schema
@@ -77,7 +77,8 @@ class ChainVerifier:
     used_id_count: int = 0
     rejected_count: int = 0
     ended_count: int = 0
-    _history: Log = field(default_factory=Log)
+    _history: Peaks = field(default_factory=Peaks)
+    _chain: int = 0
     _time_ms: int = 0
     _awaiting_certificate: list[tuple[int, BlockRecord]] = field(default_factory=list)
     """Blocks whose certificate is for a later block that has not been visited yet."""
@@ -102,12 +103,13 @@ class ChainVerifier:
     def _start_at_genesis(self) -> None:
         self._time_ms = self.genesis.created_ms
         genesis_ledger = Ledger(self.genesis, MemoryStore())
+        self._chain = genesis_ledger.chain
         self.link = genesis_ledger.link
         if self._read_stored_hash(0) != self.link:
             key = schema.height_key(schema.LINK, 0)
             self.findings.add(Depth.HEADERS, key, "does not match the genesis block hash", 0)
         self.state_root = genesis_ledger.state.root
-        self._history.append(tree_leaf(self.link))
+        self._history.extend([tree_leaf(self.link)])
         if self.boundary is not None:
             self._start_at_boundary(self.boundary)
 
@@ -119,7 +121,7 @@ class ChainVerifier:
         self.state_root = boundary.result.state_root
         self._time_ms = boundary.header.time_ms
         try:
-            self._history = Log((), boundary.first, boundary.peaks)
+            self._history = Peaks(boundary.first, boundary.peaks)
         except InvariantError:
             self.findings.add(
                 Depth.HEADERS, schema.HORIZON, "its history tree peaks do not match its height"
@@ -169,13 +171,13 @@ class ChainVerifier:
 
     def _advance(self, link: bytes) -> None:
         self.link = link
-        self._history.append(tree_leaf(link))
+        self._history.extend([tree_leaf(link)])
 
     def _find_header_errors(self, record: BlockRecord) -> list[str]:
         header, genesis = record.header, self.genesis
         checks = (
             (header.version == VERSION, f"its version is {header.version}"),
-            (header.chain == chain_of(genesis_hash(genesis)), "it belongs to another network"),
+            (header.chain == self._chain, "it belongs to another network"),
             (header.lane == genesis.lane, f"it belongs to lane {header.lane}"),
             (header.epoch == self.epoch, f"its epoch is {header.epoch}, expected {self.epoch}"),
             (header.parent_link == self.link, "its parent hash does not match the previous block"),

@@ -98,7 +98,7 @@ def test_corrupt_tile_fails_audit_and_next_export(network: RealNetwork, tmp_path
     bundle = find_first_tile(folder / "tile" / "entries")
     content = bundle.read_bytes()
     bundle.write_bytes(content[:-1] + bytes([content[-1] ^ 1]))
-    code, output = run_export(network, folder)
+    code, output = run_export(network, folder, "--verify-all")
     assert code == 1
     assert "damaged" in output
     tile.unlink()

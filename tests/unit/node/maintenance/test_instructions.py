@@ -115,7 +115,7 @@ def test_joined_node_has_receipt_of_pending_instruction(scenario: InstructionSce
     assert raised.value.reason is RejectReason.BELOW_SNAPSHOT
 
     source = scenario.replicas.get_replica(1).ledger
-    assert fill_missing_transactions(store, lambda height: [source.block(height)]) == []
+    assert fill_missing_transactions(store, lambda height: [source.block(height)]) == set()
     assert get_ended_payments(ledger.block(scenario.end_height)) == (scenario.captured_raw,)
 
 

@@ -309,6 +309,22 @@ def test_backup_with_consensus_state_is_refused(replicas: ReplicaNetwork, tmp_pa
 # -- creating a backup --
 
 
+def test_backup_is_completed_only_if_its_manifest_can_be_read(
+    replicas: ReplicaNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rows = read_stored_rows(replicas)
+    size = (write_backup(replicas, tmp_path / "a", rows) / "manifest.json").stat().st_size
+    limit = "tallystick.node.maintenance.backup.manifest.MANIFEST_BYTES_MAX"
+    monkeypatch.setattr(limit, size)
+    verify_backup(replicas, write_backup(replicas, tmp_path / "b", rows))
+    monkeypatch.setattr(limit, size - 1)
+    with pytest.raises(OperationalError, match="is larger than"):
+        read_manifest(tmp_path / "b")
+    with pytest.raises(OperationalError, match="too large for a backup"):
+        write_backup(replicas, tmp_path / "c", rows)
+    assert not (tmp_path / "c" / "manifest.json").exists()
+
+
 def test_folder_is_reusable_only_after_interrupted_backup(
     replicas: ReplicaNetwork, tmp_path: Path
 ) -> None:

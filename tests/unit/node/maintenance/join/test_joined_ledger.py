@@ -103,7 +103,7 @@ def test_corrupt_joined_ledger_is_repaired_from_peers(
     result = asyncio.run(
         repair(node, FakePeer(replicas).request_blocks, check_vote=replicas.keys.verify)
     )
-    assert result.fetched_heights == tuple(range(1, result.height + 1))
+    assert result.fetched_heights == set(range(1, result.height + 1))
     repaired_rows = read_rows(folder)
     assert schema.COMPLETE_FROM not in repaired_rows
     assert verify_rows(replicas, repaired_rows, Depth.EXECUTE).findings == ()

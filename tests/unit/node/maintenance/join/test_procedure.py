@@ -121,7 +121,7 @@ def test_joined_node_catches_up_to_same_state() -> None:
         network.genesis, None, store, FakePeer(network).request_blocks, network.keys.verify
     )
     ledger = asyncio.run(rebuilder.run(height))
-    assert rebuilder.fetched_heights == list(range(joined_height + 1, height + 1))
+    assert rebuilder.fetched_heights == set(range(joined_height + 1, height + 1))
     assert ledger.state.root == network.get_replica(0).ledger.state.root
     assert_matches_executed_ledger(network, store)
     report = verify_rows(network, store.snapshot(), Depth.MERKLE)

@@ -90,7 +90,10 @@ def test_source_of_an_endless_state_gets_one_attempt(network, ending):
     assert max(attempts) == 1
 
 
-def test_state_arrives_although_every_source_is_slow(network):
+@pytest.mark.parametrize(("transactions", "attempts"), [(1_000, 2), (1_000_000, 1)])
+def test_state_arrives_although_every_source_is_slow(network, monkeypatch, transactions, attempts):
+    monkeypatch.setattr(snapshot_download.SnapshotBuilder, "transaction_count", transactions)
+
     def delay(request, response):
         if isinstance(response, StateChunk) and response.number == 1:
             sources.now_ms += 2_000 * int(snapshot_download.STATE_SECONDS_MAX)
@@ -101,4 +104,4 @@ def test_state_arrives_although_every_source_is_slow(network):
     sources = FakeSnapshotSources(network, (0,), m0=delay)
     store, _ = run_join(network, sources)
     assert_matches_executed_ledger(network, store)
-    assert sources.requests.count((0, StateRequest(0, 0))) == 2
+    assert sources.requests.count((0, StateRequest(0, 0))) == attempts

@@ -134,7 +134,11 @@ def test_repair_leaves_no_gap_between_pruned_ledger_and_archive(
     }[lost]()
     directory = write_database(tmp_path / "data", damaged_rows)
     result = run_repair(cluster, directory, archive, FakeSnapshotSources(cluster))
-    assert (result.rebuilt, result.outline_heights, result.unarchived_heights) == (True, (), ())
+    assert (result.rebuilt, result.outline_heights, result.unarchived_heights) == (
+        True,
+        set(),
+        set(),
+    )
     assert result.height == last_height
     repaired_rows = read_rows(directory)
     if lost != "horizon":
@@ -161,7 +165,7 @@ def test_only_unavailable_block_is_stored_without_transactions(
         archive,
         FakeSnapshotSources(cluster, _0=silent_responder, _1=silent_responder, _2=silent_responder),
     )
-    assert result.outline_heights == (last_height - 1,)
+    assert result.outline_heights == {last_height - 1}
     repaired_rows = read_rows(directory)
     assert first_complete_height(MemoryStore(repaired_rows)) == last_height
     store, restored = restore_archived_blocks(cluster, repaired_rows, archive)
@@ -206,17 +210,15 @@ def test_unpruned_node_keeps_history_after_peers_prune(tmp_path: Path) -> None:
     result = run_repair(
         cluster, directory, None, FakeSnapshotSources(cluster, (1, 2, 3)), snapshot=True
     )
-    assert (result.outline_heights, result.unarchived_heights) == ((), ())
+    assert (result.outline_heights, result.unarchived_heights) == (set(), set())
     assert verify_rows(cluster, read_rows(directory), Depth.EXECUTE).findings == ()
 
     gap_directory = write_database(tmp_path / "hole", drop_blocks(full_rows, 4))
     result = run_repair(
         cluster, gap_directory, None, FakeSnapshotSources(cluster, (1, 2, 3)), snapshot=True
     )
-    assert result.outline_heights == ()
-    assert result.unarchived_heights == tuple(
-        height for height in range(1, first_height) if height != 4
-    )
+    assert result.outline_heights == set()
+    assert result.unarchived_heights == set(range(1, first_height)) - {4}
     assert first_stored_height(MemoryStore(read_rows(gap_directory))) == first_height
 
 
@@ -310,7 +312,7 @@ def test_flipped_database_bit_loses_no_block(cluster: ReplicaNetwork, tmp_path: 
             assert find_unfinished_operation(directory) is None
             continue
         rebuilt_count += result.rebuilt
-        assert (result.outline_heights, result.unarchived_heights) == ((), ())
+        assert (result.outline_heights, result.unarchived_heights) == (set(), set())
         assert_history_complete(cluster, read_rows(directory), archive)
     assert rebuilt_count > 12
 
@@ -345,7 +347,7 @@ def test_no_block_is_lost_with_one_malicious_validator(
         archive,
         FakeSnapshotSources(cluster, **{f"_{liar}": respond_maliciously}),
     )
-    assert result.outline_heights == ()
+    assert result.outline_heights == set()
     assert_history_complete(cluster, read_rows(directory), archive)
 
 
@@ -489,7 +491,7 @@ def test_repair_archives_blocks_that_new_ledger_cannot_hold(
         first_stored_height(MemoryStore(read_rows(directory)))
         == cluster.get_replica(1).ledger.first
     )
-    assert result.unarchived_heights == (() if hole is None else (hole + 1,))
+    assert result.unarchived_heights == (set() if hole is None else {hole + 1})
     archived_heights = {
         height
         for height in range(1, last_height + 2)

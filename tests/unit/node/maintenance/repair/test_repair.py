@@ -161,7 +161,7 @@ def test_repair_stops_at_missing_block_and_resumes(
     peer = FakePeer(replicas)
     result = run_repair(replicas, folder, peer.request_blocks)
     assert peer.requested_heights == [4]  # the first attempt already rebuilt blocks 1 to 3
-    assert result.fetched_heights == (4, 5, 6, 7)
+    assert result.fetched_heights == {4, 5, 6, 7}
     assert_same_ledger(replicas, folder, rows)
 
 
