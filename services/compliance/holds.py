@@ -29,7 +29,6 @@ from tallystick.services.database.cursor import (
 )
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.database.queries.customers import (
-    END_MS,
     BankCustomer,
     CustomerEntry,
     iter_customer_entries,
@@ -74,6 +73,7 @@ from tallystick.services.database.view_models import (
     TypicalActivity,
 )
 from tallystick.services.database.visibility import PaymentDetail, Viewer
+from tallystick.services.personal_data.holdings import END_MS
 
 CASES_MAX: Final = 200
 """Maximum number of held payments per page."""
