@@ -42,9 +42,7 @@ from tallystick.wallet.keys.signers import LocalSigner
 
 SENDERS_PER_BANK = 50
 CONNECTIONS = 256
-"""Connections per node. This equals the node's limit on waiting calls per principal, so that the
-node, not this client, limits a flood.
-"""
+"""Connections per node. This equals the node's limit on waiting calls per principal."""
 PACED_CONNECTIONS = 8
 """Connections per bank that are opened before latency is measured."""
 RETRY_S = 0.05
@@ -334,7 +332,7 @@ class LoadGenerator:
         self, bank: Bank, bodies: list[bytes], tally: ResponseTally
     ) -> None:
         with count_lost_calls(tally):
-            reply = await bank.client.submit(bodies, FINAL, 20_000)
+            reply = await bank.pool.submit(bodies, FINAL, 20_000)
             tally.record_reply(reply)
             if reply.status != 200:
                 tally.refused += len(bodies)

@@ -42,6 +42,8 @@ from tallystick.server import bounds
 RATE_ONE_MAX = 16_000
 """The payments to presign per second of load on a single node, which has the cores to itself."""
 LATENCY_RATE = 100
+FLOOD_CONNECTIONS = 64
+"""Per bank. They are opened in advance, as for the peak with which the flood is compared."""
 FLOOD_FACTOR = 5
 BANKS = 4
 SINGLE_CONNECTIONS = 800
@@ -89,7 +91,8 @@ def measure_overload(
     """Submit five times the peak throughput `peak_per_s`, and measure the throughput, the refusals
     and the recovery time.
     """
-    load.ask("sign", count=int(RATE_MAX * (seconds + 4)))
+    load.ask("stock", count=int(RATE_MAX * (seconds + 4)))
+    load.ask("connect", count=FLOOD_CONNECTIONS)
     load.send("flood", seconds=seconds, rate=int(FLOOD_FACTOR * peak_per_s), batch=batch)
     time.sleep(2.0)
     first_reading = MetricsSnapshot.of(network)
