@@ -23,12 +23,13 @@ from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION, body_ids
 from tallystick.node.api import schemas
+from tallystick.node.api.compressed_body import COMPRESSED_ENCODINGS, decompress_body
 from tallystick.node.api.dependencies import DEPENDENCIES, ApiDependencies, Network
 from tallystick.node.api.duplicate_lookup import TEMPORARY_REASONS, resolve_duplicates
 from tallystick.node.api.outcome_summary import summarize_outcome
 from tallystick.node.api.receipt_reads import read_receipt, read_receipt_bundle
 from tallystick.node.api.route_terms import SUBMITTERS
-from tallystick.node.api.scheduling import run_in_turns
+from tallystick.node.api.scheduling import call_in_turn, run_in_turns
 from tallystick.node.api.schemas import TransactionsRequest
 from tallystick.node.api.scored_submitter import NO_CREDENTIALS
 from tallystick.node.api.submission_log import (
@@ -292,9 +293,12 @@ async def read_body(request: web.Request) -> bytes:
     """
     try:
         async with asyncio.timeout(bounds.BODY_READ_S):
-            return await request.read()
+            body = await request.read()
     except TimeoutError:
         raise web.HTTPRequestTimeout from None
+    if request.headers.get("Content-Encoding", "").lower() in COMPRESSED_ENCODINGS:
+        return await call_in_turn(request, lambda: decompress_body(body))
+    return body
 
 
 def parse_json_body(body: bytes, model: type[M]) -> M:

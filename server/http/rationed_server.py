@@ -31,7 +31,8 @@ class RationedConnection(Connection):
     """Holds received data, and stops reading, until its principal or address has a turn."""
 
     def __init__(self, turns: TurnQueue, *arguments: Any, **settings: Any) -> None:
-        super().__init__(*arguments, **settings)
+        # aiohttp would decompress even a refused body, to a thousand times the charged size.
+        super().__init__(*arguments, auto_decompress=False, **settings)
         self._turns = turns
         self._held_chunks: list[bytes] = []
         self._delivery: asyncio.Task[None] | None = None

@@ -5,10 +5,12 @@ Covers invalid transactions (the table in `bad_inputs`), malformed requests, lim
 """
 
 import contextlib
+import gzip
 import json
 import socket
 import ssl
 import threading
+import zlib
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -259,6 +261,21 @@ def test_compressed_body_is_rejected(target: Target) -> None:
     reply = target.edge.call("POST", "/v1/transactions", b"\x1f\x8b", target.token, headers)
     assert reply.status in {400, 415}
     assert reply.code == "BAD_REQUEST"
+
+
+def test_compressed_lookup_is_decompressed_up_to_the_size_limit(target: Target) -> None:
+    lookup = json.dumps({"ids": ["00" * 32]}).encode()
+    for encoding, body, status in [
+        ("gzip", gzip.compress(lookup), 200),
+        ("deflate", zlib.compress(lookup), 200),
+        ("deflate", zlib.compress(lookup, wbits=-zlib.MAX_WBITS), 200),
+        ("gzip", gzip.compress(lookup)[:-1], 400),
+        ("gzip", lookup, 400),
+        ("gzip", gzip.compress(lookup + b" " * bounds.BODY_BYTES_MAX), 413),
+    ]:
+        headers = {"Content-Type": "application/json", "Content-Encoding": encoding}
+        path = f"/v1/accounts/{OWN.hex()}/ids"
+        assert target.edge.call("POST", path, body, target.token, headers).status == status
 
 
 @pytest.mark.parametrize("method", ["PUT", "DELETE", "PATCH", "GET"])

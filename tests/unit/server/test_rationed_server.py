@@ -1,6 +1,7 @@
 """Handshakes and uploads take turns. A client beyond its share waits, and loses no data."""
 
 import asyncio
+import gzip
 import ssl
 from contextlib import asynccontextmanager
 from random import Random
@@ -28,8 +29,9 @@ async def start_echo_server():
     async def echo_body(request):
         return web.Response(body=await request.read())
 
-    async def post_body(body):
-        async with client.post(f"https://127.0.0.1:{port}/", data=body, ssl=False) as response:
+    async def post_body(body, headers=None):
+        url = f"https://127.0.0.1:{port}/"
+        async with client.post(url, data=body, headers=headers, ssl=False) as response:
             return await response.read()
 
     app = web.Application()
@@ -64,6 +66,12 @@ def test_uploads_wait_for_turns_and_small_requests_do_not(run):
             assert turns.used_s == pytest.approx(2_700_000 * BYTE_COST_S, rel=0.05)
 
     run(upload_bodies())
+
+
+async def test_server_leaves_decompression_to_the_handler():
+    body = gzip.compress(bytes(100_000))
+    async with start_echo_server() as (_, _, post_body):
+        assert await post_body(body, {"Content-Encoding": "gzip"}) == body
 
 
 async def test_one_address_gets_half_of_the_places_for_waiting_handshakes(monkeypatch):
