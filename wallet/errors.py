@@ -12,7 +12,8 @@ from typing import ParamSpec, Self, TypeVar
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import BY_CODE, SECOND_SIGNATURE_DETAIL, RejectReason
+from tallystick.network.wire.reason_codes import BY_CODE, RejectReason
+from tallystick.network.wire.refusal_details import needs_second_signature
 from tallystick.wallet.transaction_ref import Reference
 
 P = ParamSpec("P")
@@ -382,7 +383,7 @@ def from_problem(code: str, detail: str, transactions_max: int | None = None) ->
         return NotFound(detail or reason.sentence)
     if reason is RejectReason.BELOW_SNAPSHOT:
         return Archived(detail or reason.sentence)
-    if reason is RejectReason.WRONG_KEYS and detail.startswith(SECOND_SIGNATURE_DETAIL):
+    if needs_second_signature(reason, detail):
         hint = (
             "Repeat the command with --approvals FILE and the same id, and have the account's key "
             "holders sign the file. `tallystick account signing-limits` shows what one key can pay."

@@ -62,7 +62,10 @@ class _Supervised:
 
 
 class BankRunner:
-    """Keeps the services in a bank's folder running. `report` receives a line for each event."""
+    """Keeps the services in a bank's folder running. `report` receives a line for each event.
+
+    If `report_failure` is given, it receives the services' failures instead.
+    """
 
     def __init__(
         self,
@@ -71,8 +74,10 @@ class BankRunner:
         *,
         with_node: bool,
         instance: InstanceSettings | None = None,
+        report_failure: Callable[[str], None] | None = None,
     ) -> None:
         self._instance = instance
+        self._report_failure = report_failure or report
         self._folder, self._report, self._with_node = folder, report, with_node
         self._settings = self._seen_settings = self._read_settings()
         self._seen_at_s = 0.0
@@ -196,7 +201,7 @@ class BankRunner:
         if entry.failures >= START_ATTEMPTS and not (entry.has_responded or self._was_ready):
             raise OperationalError(f"the {name} service cannot start: it {cause}")
         entry.start_at_s = time.monotonic() + delay_s
-        self._report(f"{name}: {cause} (next attempt in {delay_s:g} s)")
+        self._report_failure(f"{name}: {cause} (next attempt in {delay_s:g} s)")
 
     async def _stop(self, names: Collection[str]) -> None:
         """Stop these services, in the reverse of the starting order."""

@@ -20,13 +20,6 @@ FIRST_BY_NUMBER: Final = 200
 Every verifier accepts such reasons, including those that a later release adds.
 """
 
-SECOND_SIGNATURE_DETAIL: Final = "One signature is not enough: "
-"""The start of a WRONG_KEYS refusal's detail if a valid key needs a second signer.
-
-This case has no code of its own. Released clients distrust a node that refuses with an unknown
-code, and their verifiers assume that an unknown reason uses up the transaction's id.
-"""
-
 
 class RejectReason(ReasonFields):
     """The reason why a request was refused or a transaction did not settle.

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 from tallystick.common.address import HostPort
 from tallystick.common.errors import OperationalError
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
+from tallystick.network.wire.reason_codes import BY_CODE, RejectReason
 from tallystick.node.config import NodeConfig
 from tallystick.node.maintenance.backup_segments import BackupStreamDecoder, Row
 
@@ -22,6 +23,14 @@ TIMEOUT_S = 30.0
 """Timeout for a response, and between the chunks of a streamed response."""
 RESPONSE_BYTES_MAX = 64 * 1024 * 1024
 CHUNK_BYTES = 256 * 1024
+
+
+class NodeRefusal(OperationalError):
+    """An error response of a node. `reason` is None if the response has no known code."""
+
+    def __init__(self, message: str, reason: RejectReason | None = None) -> None:
+        super().__init__(message)
+        self.reason = reason
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +54,7 @@ class NodeClient:
         return cls(parts.hostname, parts.port or 443, certificate, token)
 
     def read(self, path: str) -> bytes:
-        """Send a GET request and return the response body. Raise `OperationalError` with the node's
+        """Send a GET request and return the response body. Raise `NodeRefusal` with the node's
         reason if it refuses.
         """
         with self._get(path) as response:
@@ -75,8 +84,7 @@ class NodeClient:
         try:
             with client.stream("GET", path) as response:
                 if response.status != 200:
-                    problem = _parse_error_response(response.read(65_536))
-                    raise OperationalError(f"the node refused {path}: {problem}")
+                    raise _parse_error_response(path, response.read(65_536))
                 yield response
         except OSError as error:
             raise OperationalError(
@@ -84,9 +92,10 @@ class NodeClient:
             ) from None
 
 
-def _parse_error_response(body: bytes) -> str:
+def _parse_error_response(path: str, body: bytes) -> NodeRefusal:
     try:
         document = json.loads(body)
-        return f"{document['code']}: {document['detail']}"
+        code, detail = document["code"], document["detail"]
+        return NodeRefusal(f"the node refused {path}: {code}: {detail}", BY_CODE.get(code))
     except (ValueError, KeyError, TypeError):
-        return "no reason given"
+        return NodeRefusal(f"the node refused {path}: no reason given")

@@ -116,7 +116,7 @@ class FraudDemo(Demo):
             "Monitor the month", "Five patterns are planted in ordinary payments."
         )
         for pattern in PATTERNS:
-            number, _ = self.wait_for_alert(pattern, partial(has_title, pattern))
+            number, _ = self.wait_for_alert(pattern, partial(is_from_rule, pattern))
             self.console.print_line(f"case {number:<3} {NAMES[pattern]:18} {pattern}")
         count = sum(len(self.list_cases(pattern)) == 1 for pattern in PATTERNS)
         self.expect(count, len(PATTERNS), "each pattern has one case", "patterns with one case")
@@ -348,5 +348,6 @@ class FraudDemo(Demo):
         return case
 
 
-def has_title(title: str, alert: dict[str, Any]) -> bool:
-    return bool(alert["title"] == title)
+def is_from_rule(rule_name: str, alert: dict[str, Any]) -> bool:
+    """A monitoring rule's alert has the rule's identifier from rules.toml as its `title`."""
+    return bool(alert["source"] == "rule" and alert["title"] == rule_name)

@@ -12,7 +12,7 @@ M = TypeVar("M", bound=BaseModel)
 
 async def parse_json_body(request: web.Request, model_type: type[M]) -> M:
     """Parse the request's JSON body as `model_type`. Raise `Refused(BAD_REQUEST)` with the first
-    validation error.
+    validation error, in the form that `parse_refused_field` reads.
     """
     try:
         return model_type.model_validate_json(await request.read())

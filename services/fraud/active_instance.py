@@ -36,8 +36,7 @@ async def run_when_active(
                 await asyncio.Event().wait()
         finally:
             status.is_standby, status.is_caught_up, stream.is_recording = True, True, False
-            for activity in status.screening.errors.keys() - {"loading lists"}:
-                del status.screening.errors[activity]
+            status.screening.errors.clear()
 
     async def take_over() -> int:
         await stream.take_over(lease.check_held)

@@ -59,7 +59,7 @@ class FraudServiceStatus(Collector):
         """Return how many validators the bank's wallets try before one that this instance reaches,
         or `UNABLE_TO_ASSESS`. The instance with the lowest value gets the lease.
         """
-        if "loading lists" in self.screening.errors or self.key_problem or self.rule_errors:
+        if self.screening.list_error or self.key_problem or self.rule_errors:
             return UNABLE_TO_ASSESS
         states = enumerate(self.validators.values() or [None])
         return next((rank for rank, state in states if state is not False), UNABLE_TO_ASSESS)
@@ -77,7 +77,7 @@ class FraudServiceStatus(Collector):
     @property
     def instance_causes(self) -> list[str]:
         """The reasons why this instance is not ready, other than its connections."""
-        has_list_error = self.lacks_lists or "loading lists" in self.screening.errors
+        has_list_error = self.lacks_lists or self.screening.list_error
         causes = (
             "" if self.is_caught_up else "still catching up with the ledger",
             self.blocked_reason,

@@ -20,6 +20,7 @@ from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
+from tallystick.network.wire.refusal_details import parse_refused_field
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.approval_terms import BATCH_MAX, Approvable, read_paid_request
 from tallystick.wallet.errors import (
@@ -233,7 +234,7 @@ class ApprovalsClient:
         try:
             response = await self._request("/v1/approvals", _ApprovalResponse, body)
         except NotAccepted as error:
-            if not request or "payment_request" not in error.detail:
+            if not request or parse_refused_field(error.detail) != "payment_request":
                 raise
             return await self.prepare(raw, payee_credential)  # an earlier release lacks the field
         return self._verify_approval(response)

@@ -5,12 +5,12 @@ Unknown fields are ignored for compatibility with newer nodes. A malformed respo
 `Untrusted`, the same as a false one.
 """
 
-import re
 from typing import Annotated, Any, Final, Literal, TypeVar
 
 import msgspec
 from msgspec import Meta, Struct
 
+from tallystick.network.wire.refusal_details import parse_transaction_quota
 from tallystick.wallet.errors import Untrusted, WalletError, from_problem
 from tallystick.wallet.transport.endpoints import HttpAnswer
 
@@ -224,15 +224,8 @@ def error_from_http_response(response: HttpAnswer) -> WalletError:
             f"{response.node} returned HTTP {response.status} without a problem details body"
         )
     detail = problem.detail or problem.title
-    return from_problem(problem.code, detail, problem.transactions_max or _parse_quota(detail))
-
-
-def _parse_quota(detail: str) -> int | None:
-    """Parse the transaction quota from an error message, for nodes that do not return it as a
-    field.
-    """
-    match = re.search(r"quota is ([1-9][0-9]{0,8}) transactions per second", detail)
-    return None if match is None else int(match[1])
+    quota = problem.transactions_max or parse_transaction_quota(detail)
+    return from_problem(problem.code, detail, quota)
 
 
 def _has_too_many_brackets(response: HttpAnswer) -> bool:

@@ -22,7 +22,8 @@ from tallystick.network.proofs.signing_limits import (
     signing_limits_key,
 )
 from tallystick.network.wire.ids import NodeId, ParticipantId
-from tallystick.network.wire.reason_codes import SECOND_SIGNATURE_DETAIL, RejectReason
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.refusal_details import SECOND_SIGNATURE_DETAIL
 from tallystick.network.wire.transactions import Instruction, Transaction
 from tallystick.node.core.block_time import WallClockTracker, describe_clock_skew
 from tallystick.node.core.effects import Answer

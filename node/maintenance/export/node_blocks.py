@@ -15,7 +15,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.ledger.block_record import BlockRecord
-from tallystick.node.maintenance.node_client import NodeClient
+from tallystick.node.maintenance.node_client import NodeClient, NodeRefusal
 from tallystick.node.maintenance.replay.history import History
 from tallystick.node.maintenance.replay.problems import Problem, ProblemKind, ReplayError
 
@@ -90,16 +90,15 @@ def _read_blocks_with_retry(node: NodeClient, height: int) -> bytes:
     while True:
         try:
             return node.read(f"/v1/blocks?from={height}")
-        except OperationalError as error:
-            if f": {RejectReason.BELOW_SNAPSHOT.code}: " in str(error):
+        except NodeRefusal as error:
+            if error.reason is RejectReason.BELOW_SNAPSHOT:
                 message = (
                     f"block {height} is no longer stored: add the archive or a backup that has it"
                 )
                 raise ReplayError(
                     Problem(ProblemKind.MISSING_BLOCKS, height, message, _describe_node(node))
                 ) from None
-            is_busy = any(f": {reason.code}: " in str(error) for reason in _BUSY_REASONS)
             delay_s = next(delays, None)
-            if not is_busy or delay_s is None:
+            if error.reason not in _BUSY_REASONS or delay_s is None:
                 raise
             time.sleep(delay_s)

@@ -15,8 +15,10 @@ class ScreeningStatus:
     """The state and counters of screening."""
 
     lists: Sequence[ListVersion] = ()
+    list_error: str = ""
+    """Why the lists cannot be loaded, or empty if they can."""
     errors: dict[str, str] = field(default_factory=dict)
-    """The current error of each activity that is failing."""
+    """The current error of each other activity that is failing."""
     rescreening: int = 0
     """The number of banks whose directory is not yet completely screened against their lists."""
     payments: Counter[str] = field(default_factory=Counter)
@@ -55,7 +57,7 @@ class ScreeningStatus:
         yield GaugeMetricFamily(
             "tallystick_fraud_screening_error",
             "1 while a sanctions list cannot be loaded or screening fails.",
-            bool(self.errors),
+            bool(self.list_error or self.errors),
         )
         yield GaugeMetricFamily(
             "tallystick_fraud_rescreening_banks",

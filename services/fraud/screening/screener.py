@@ -158,7 +158,10 @@ class Screener:
             except OperationalError as error:
                 errors.append(f"bank {bank}: {error}")
         self.attempted_versions = active_versions
-        self.set_error("loading lists", "; ".join(errors))
+        list_error = "; ".join(errors)
+        if list_error not in ("", self.status.list_error):
+            log.error("sanctions screening failed", why=list_error)
+        self.status.list_error = list_error
 
     async def _load_bank_lists(self, bank: int, versions: Sequence[ListVersion]) -> None:
         database, digest = self.books.database, compute_lists_digest(versions)

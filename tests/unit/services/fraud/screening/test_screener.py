@@ -195,11 +195,11 @@ async def test_corrupt_list_does_not_replace_loaded_list(bank, parties):
     corrupt_digest = update(LISTS).values(digest=bytes(32))
     await bank.database.write_durably(lambda connection: connection.execute(corrupt_digest))
     await bank.screener.reload_lists()
-    assert "corrupt" in bank.screener.status.errors["loading lists"]
+    assert "corrupt" in bank.screener.status.list_error
     assert await bank.is_hit(parties.own, parties.payee)
     assert await bank.is_hit(parties.own, parties.twin) is None
     await bank.publish_list(VARNIK)
-    assert bank.screener.status.errors == {}
+    assert (bank.screener.status.list_error, bank.screener.status.errors) == ("", {})
 
 
 @pytest.mark.parametrize("cause", ["not loaded yet", "restored"])
@@ -212,7 +212,7 @@ async def test_outdated_list_reports_hits_but_never_clears_payment(bank, parties
         await bank.database.write_durably(mark_lists_for_reimport)
         bank.restart()
         await bank.screener.reload_lists()
-        assert "import test again" in bank.screener.status.errors["loading lists"]
+        assert "import test again" in bank.screener.status.list_error
         assert "restored" in (await bank.database.read(read_bank_status, ALDER)).describe_problem(0)
     else:
         await bank.database.write_durably(
@@ -229,7 +229,7 @@ async def test_outdated_list_reports_hits_but_never_clears_payment(bank, parties
     assert 5 in [row.position for row, _ in await bank.read_alerts()]
     assert await bank.is_hit(parties.own, parties.twin)
     assert await bank.is_hit(parties.own, parties.birch) is False
-    assert bank.screener.status.errors == {}
+    assert (bank.screener.status.list_error, bank.screener.status.errors) == ("", {})
 
 
 async def test_access_log_records_each_list_change(bank):
