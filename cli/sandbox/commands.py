@@ -1,5 +1,6 @@
 """The commands `tallystick sandbox`, `sandbox links` and `sandbox send`."""
 
+import re
 from ctypes.util import find_library
 from dataclasses import replace
 from functools import partial
@@ -21,7 +22,9 @@ app.info.no_args_is_help = False
 
 DEFAULT_FOLDER = Path("sandbox")
 Folder = Annotated[Path, typer.Option(metavar="DIR", help="The sandbox's folder.")]
-_PORT_HELP = f"The first of a new sandbox's {PORT_COUNT} ports (default: {BASE_PORT})."
+_PORT_HELP = f"The first of its {PORT_COUNT} ports (for a new sandbox, the default is {BASE_PORT})."
+_HOST_HELP = "Also serve the pages through any forwarded port of this host. Repeatable."
+_HOST_NAME = re.compile(r"[\w.-]+|\[[0-9A-Fa-f:]+\]")
 _TYPES = ", ".join((*PAYMENT_TYPES, *ORIGINALS))
 _report = partial(typer.echo, err=True)
 
@@ -31,13 +34,17 @@ def run(
     folder: Folder = DEFAULT_FOLDER,
     reset: Annotated[bool, typer.Option("--reset", help="Delete its data and keys first.")] = False,
     base_port: Annotated[int | None, typer.Option(min=1024, max=65_000, help=_PORT_HELP)] = None,
+    allow_host: Annotated[list[str] | None, typer.Option(metavar="HOST", help=_HOST_HELP)] = None,
     as_json: Json = False,
 ) -> None:
     """Run the sandbox until SIGTERM or Ctrl-C, unless a subcommand follows."""
     if context.invoked_subcommand:
-        if folder != DEFAULT_FOLDER or reset or base_port or as_json:
+        if folder != DEFAULT_FOLDER or reset or base_port or allow_host or as_json:
             context.fail(f"Put the options after `{context.invoked_subcommand}`.")
         return
+    allowed_hosts = allow_host or []
+    if not all(map(_HOST_NAME.fullmatch, allowed_hosts)):
+        context.fail("--allow-host takes a host without a port, such as localhost or [::1].")
     import plyvel  # noqa: F401  # report a missing library before anything is created
 
     from tallystick.deploy.sandbox.runner import SandboxRunner, lock_sandbox
@@ -48,7 +55,7 @@ def run(
 
         check_model_library(context)
     with lock_sandbox(folder, base_port, reset=reset) as sandbox:
-        runner = SandboxRunner(sandbox, _report)
+        runner = SandboxRunner(sandbox, _report, allowed_hosts)
         announce = partial(_announce, replace(sandbox, folder=folder), as_json)
         main = partial(Supervisor().run_task, lambda _: runner.run(announce))
         run_service("sandbox", "warning", main)

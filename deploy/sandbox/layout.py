@@ -64,9 +64,10 @@ class SandboxBank:
         return HubClient(self.gateway_url, self.hub_token_file, self.certificate)
 
 
-class _State(msgspec.Struct, forbid_unknown_fields=True):
+class _State(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     base_port: int
     is_complete: bool
+    is_moving: bool = False
 
 
 @dataclass(slots=True)
@@ -77,6 +78,8 @@ class Sandbox:
     base_port: int = BASE_PORT
     is_complete: bool = False
     """False until the sample data exists. The next run replaces an incomplete sandbox."""
+    is_moving: bool = False
+    """True until every party uses a new `base_port`. The next run finishes the move."""
 
     @classmethod
     def load(cls, folder: Path) -> Self:
@@ -88,10 +91,10 @@ class Sandbox:
                 f"{folder.absolute()} contains no sandbox; select another folder with --folder. "
                 "`tallystick sandbox` creates one in a new or empty folder"
             ) from None
-        return cls(folder.resolve(), state.base_port, state.is_complete)
+        return cls(folder.resolve(), state.base_port, state.is_complete, state.is_moving)
 
     def save(self) -> None:
-        state = _State(self.base_port, self.is_complete)
+        state = _State(self.base_port, self.is_complete, self.is_moving)
         write_output(self.folder / STATE_FILE, msgspec.json.encode(state))
 
     def require_running(self) -> None:

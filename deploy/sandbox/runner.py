@@ -3,7 +3,7 @@
 import asyncio
 import shutil
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -13,7 +13,7 @@ from tallystick.common.child_processes import tallystick_command
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank.runner import BankRunner
 from tallystick.deploy.bank.service_process import ServiceProcess
-from tallystick.deploy.sandbox import provisioning
+from tallystick.deploy.sandbox import port_change, provisioning
 from tallystick.deploy.sandbox.founding import HOST
 from tallystick.deploy.sandbox.layout import PARTIES, PORT_COUNT, Sandbox
 from tallystick.deploy.sandbox.seed_data import seed_payments
@@ -41,8 +41,8 @@ def lock_sandbox(folder: Path, base_port: int | None, *, reset: bool) -> Iterato
         raise OperationalError(message) from None
     with lock:
         sandbox.is_complete &= not reset
-        if sandbox.is_complete and base_port not in (None, sandbox.base_port):
-            raise OperationalError("the ports of an existing sandbox change only with --reset")
+        has_new_ports = base_port not in (None, sandbox.base_port)
+        sandbox.is_moving = sandbox.is_complete and (sandbox.is_moving or has_new_ports)
         sandbox.base_port = base_port or sandbox.base_port
         _check_ports(sandbox.base_port)
         sandbox.save()
@@ -58,15 +58,18 @@ def _check_ports(base_port: int) -> None:
             socket.create_server((HOST, port)).close()
         except OSError:
             raise OperationalError(
-                f"port {port} is in use; stop that program, or create a sandbox with --base-port"
+                f"port {port} is in use; stop that program, or move the sandbox with --base-port"
             ) from None
 
 
 class SandboxRunner:
     """Runs one sandbox. `report` receives the progress, and later the services' events."""
 
-    def __init__(self, sandbox: Sandbox, report: Callable[[str], None]) -> None:
+    def __init__(
+        self, sandbox: Sandbox, report: Callable[[str], None], allowed_hosts: Collection[str] = ()
+    ) -> None:
         self._sandbox, self._report = sandbox, report
+        self._allowed_hosts = allowed_hosts
         self._tasks = asyncio.TaskGroup()
         self._nodes: list[ServiceProcess] = []
         self._is_serving = False
@@ -76,7 +79,7 @@ class SandboxRunner:
         try:
             async with self._tasks:
                 await self._start()
-                async with serve_pages(self._sandbox):
+                async with serve_pages(self._sandbox, self._allowed_hosts):
                     on_ready()
                     self._is_serving = True
                     try:
@@ -91,7 +94,10 @@ class SandboxRunner:
     async def _start(self) -> None:
         sandbox = self._sandbox
         if sandbox.is_complete:
-            self._start_nodes()
+            if sandbox.is_moving:
+                await self._start_nodes_on_new_ports()
+            else:
+                self._start_nodes()
             await self._start_banks()
             return
         self._report("Founding a network and setting up two banks…")
@@ -105,6 +111,20 @@ class SandboxRunner:
             raise OperationalError(f"cannot set up the sandbox: {error.message}") from None
         await seed_payments(sandbox)
         sandbox.is_complete = True
+        sandbox.save()
+
+    async def _start_nodes_on_new_ports(self) -> None:
+        sandbox = self._sandbox
+        self._report(f"Moving to the ports from {sandbox.base_port}…")
+        port_change.write_ports(sandbox)
+        self._start_nodes()
+        try:
+            async with asyncio.timeout(START_S_MAX):
+                await port_change.announce_gateways(sandbox)
+        except (TimeoutError, WalletError) as error:
+            logs = sandbox.folder / "*/node/node.log"
+            raise OperationalError(f"the nodes are not ready; see {logs}, and retry") from error
+        sandbox.is_moving = False
         sandbox.save()
 
     def _start_nodes(self) -> None:
@@ -124,7 +144,8 @@ class SandboxRunner:
         readiness = {bank: asyncio.Event() for bank in (self._sandbox.own, self._sandbox.other)}
         for bank, ready in readiness.items():
             report = partial(self._report_event, bank.name)
-            runner = BankRunner(bank.folder, report, with_node=False)
+            report_failure = partial(self._report_event, bank.name, is_failure=True)
+            runner = BankRunner(bank.folder, report, with_node=False, report_failure=report_failure)
             self._tasks.create_task(runner.run(asyncio.Event(), ready.set))
         try:
             async with asyncio.timeout(START_S_MAX):
@@ -134,6 +155,6 @@ class SandboxRunner:
             logs = self._sandbox.folder / "*/run/*.log"
             raise OperationalError(f"the banks are not ready; see {logs}, or use --reset") from None
 
-    def _report_event(self, bank: str, event: str) -> None:
-        if self._is_serving or "next attempt" in event:  # a start reports only failures
+    def _report_event(self, bank: str, event: str, *, is_failure: bool = False) -> None:
+        if self._is_serving or is_failure:  # a start reports only failures
             self._report(f"{bank}: {event}")

@@ -7,7 +7,7 @@ has their own port, and therefore their own browser storage, so all can be signe
 
 import re
 import secrets
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from hashlib import sha256
@@ -47,14 +47,15 @@ def _locate_link(sandbox: Sandbox, person: str, secret: bytes) -> Path:
 
 
 @asynccontextmanager
-async def serve_pages(sandbox: Sandbox) -> AsyncIterator[None]:
-    """Listen on each person's port."""
+async def serve_pages(sandbox: Sandbox, allowed_hosts: Collection[str] = ()) -> AsyncIterator[None]:
+    """Listen on each person's port. A forwarded request may name any port of `allowed_hosts`."""
+    hosts = frozenset(host.lower() for host in allowed_hosts)
     connector = TCPConnector(ssl=pinned_tls_context(sandbox.own.certificate))
     session = ClientSession(connector=connector, cookie_jar=DummyCookieJar())
     async with session, AsyncExitStack() as stack:
         for person in STAFF:
             app = web.Application(client_max_size=REQUEST_BYTES_MAX)
-            app.router.add_route("*", "/{path:.*}", _Proxy(sandbox, person, session).handle)
+            app.router.add_route("*", "/{path:.*}", _Proxy(sandbox, person, session, hosts).handle)
             runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
             await runner.setup()
             stack.push_async_callback(runner.cleanup)
@@ -67,14 +68,20 @@ class _Proxy:
     sandbox: Sandbox
     person: str
     session: ClientSession
+    allowed_hosts: frozenset[str]
 
     async def handle(self, request: web.Request) -> web.StreamResponse:
         """Refuse other sites and rebound DNS names, and respond to any other request."""
-        address = f"{HOST}:{self.sandbox.get_pages_port(self.person)}"
+        own_address = f"{HOST}:{self.sandbox.get_pages_port(self.person)}"
+        address = request.headers.get("Host", "").lower()
+        if address != own_address and re.sub(r":[0-9]+$", "", address) not in self.allowed_hosts:
+            raise web.HTTPForbidden(
+                text=f"The sandbox accepts only requests for http://{own_address}. To use a "
+                "forwarded port, start it with --allow-host and the host name in your address bar."
+            )
         origin = f"http://{address}"
         default_origin = origin if request.method in ("GET", "HEAD") else ""
-        headers = request.headers
-        if headers.get("Host") != address or headers.get("Origin", default_origin) != origin:
+        if request.headers.get("Origin", default_origin) != origin:
             raise web.HTTPForbidden(text=f"The sandbox accepts only requests from {origin}.")
         if request.path in _STATIC_FILES:
             return web.FileResponse(Path(__file__).with_name("static") / request.url.name)

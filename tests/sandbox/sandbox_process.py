@@ -40,7 +40,7 @@ class SandboxProcess:
         variables = {"TALLYSTICK_NETWORK": "another-network"}
         with (self.home / "sandbox.log").open("w") as log:
             self.process = subprocess.Popen(
-                tallystick_command("sandbox", *options),
+                tallystick_command("sandbox", "--allow-host=localhost", *options),
                 cwd=self.home,
                 env=os.environ | variables,
                 stdout=subprocess.PIPE,

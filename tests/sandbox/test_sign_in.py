@@ -74,7 +74,9 @@ def test_link_gives_one_key_once_and_only_to_its_own_origin(sandbox):
     assert request({"Host": "bank.example"}, method="GET", path="/sign-in")[0] == 403
     assert request({}, method="GET", path="/approvals")[0] == 303  # a port alone signs nobody in
     assert request({"Origin": origin}, other_link)[0] == 410
-    status, body = request({"Origin": origin})
+    forwarded = {"Host": "localhost:8030", "Origin": "http://localhost:8030"}  # an allowed host
+    assert request(forwarded, method="GET", path="/sign-in")[0] == 200
+    status, body = request(forwarded)
     assert status == 200
     assert json.loads(body)["token"] == sandbox.own.locate_token("ben-okafor").read_text()
     assert request({"Origin": origin})[0] == 410

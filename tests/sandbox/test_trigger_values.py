@@ -7,8 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from localnet.network import find_free_ports
 from localnet.waiting import wait_until
 from tallystick.deploy.sandbox import trigger_values as values
+from tallystick.deploy.sandbox.layout import PORT_COUNT
 from tallystick.hub import build_payment, build_recall
 from tallystick.hub.samples import CREDITOR, DEBTOR, build_sample
 from tests.sandbox.sandbox_process import TIMEOUT_S, query_as, run_cli
@@ -137,12 +139,17 @@ def test_other_bank_sends_payments_files_and_recalls(hub, tmp_path):
     assert "Ccy" in hub.trigger("pacs.008", "--currency=EURO", exit_code=1)
 
 
-def test_restart_keeps_payments_and_a_scheduled_return(hub, sandbox, sandbox_process):
+@pytest.mark.parametrize("moves", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_restart_keeps_payments_and_a_scheduled_return(hub, sandbox, sandbox_process, moves):
     assert "already running" in run_cli("sandbox", "--folder", sandbox.folder, exit_code=1)
     payment = hub.pay(values.LATER_RETURN)
+    if moves:
+        sandbox.base_port = find_free_ports(PORT_COUNT)
+        hub.client = sandbox.own.connect_hub()
     sandbox_process.stop()
     try:
         assert "is not running" in hub.trigger("pacs.008", exit_code=1)
     finally:
-        sandbox_process.start()
+        sandbox_process.start(f"--base-port={sandbox.base_port}")
     assert hub.wait_for(type="pacs.004", uetr=payment.uetr).reason == "MS02"
+    hub.pay(CREDITOR.iban)

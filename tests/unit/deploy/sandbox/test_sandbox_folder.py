@@ -33,6 +33,18 @@ def test_data_is_kept_unless_reset_or_incomplete(sandbox, is_complete, reset, is
     assert not sandbox.links_folder.exists()
 
 
+def test_interrupted_move_keeps_data_and_continues_until_reset(sandbox):
+    free_port = sandbox.base_port
+    sandbox.base_port += 1
+    sandbox.save()
+    for base_port in free_port, None:
+        with lock_sandbox(sandbox.folder, base_port, reset=False) as moving:
+            assert moving == Sandbox(sandbox.folder, free_port, is_complete=True, is_moving=True)
+        assert sandbox.own.folder.exists()
+    with lock_sandbox(sandbox.folder, None, reset=True) as empty:
+        assert not empty.is_moving
+
+
 def assert_refused(sandbox, message, base_port=None, reset=True):
     with (
         pytest.raises(OperationalError, match=message),
@@ -47,7 +59,7 @@ def test_refused_start_deletes_nothing(sandbox):
         assert_refused(sandbox, "already running")
     with socket.create_server(("127.0.0.1", sandbox.base_port + 1)):
         assert_refused(sandbox, f"port {sandbox.base_port + 1} is in use")
-    assert_refused(sandbox, "only with --reset", sandbox.base_port + 1, reset=False)
+        assert_refused(sandbox, "is in use", sandbox.base_port + 1, reset=False)
     assert Sandbox.load(sandbox.folder) == sandbox
     (sandbox.folder / "sandbox.json").write_text('{"name": "another program"}')
     assert_refused(sandbox, "contains no sandbox")
