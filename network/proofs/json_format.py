@@ -100,7 +100,7 @@ _OUTCOME_NAME_TABLES: Final[dict[str, NameTable]] = {
     "reason": {0: None}
     | {number: reason.code for number, reason in BY_NUMBER.items() if number < FIRST_BY_NUMBER},
 }
-_NAME_TABLES: Final[dict[tuple[type, str], NameTable]] = {
+NAME_TABLES: Final[dict[tuple[type, str], NameTable]] = {
     (Certificate, "phase"): _enum_names(Phase),
     **{
         (type_, name): names
@@ -386,15 +386,23 @@ def _build_struct_converters(type_: type) -> Converters:
 
 def _build_field_converters(type_: type, field: inspect.Field) -> Converters:
     field_path = f"{type_.__name__}.{field.name}"
-    names = _NAME_TABLES.get((type_, field.name))
+    names = NAME_TABLES.get((type_, field.name))
     if names is not None:
-        first_numeric = (
-            _FIRST_NUMERIC_VALUE.get(field.name) if type_ in (Outcome2, Finding2) else None
-        )
+        first_numeric = get_first_numeric_value(type_, field.name)
         return _build_enum_converters(names, field_path, first_numeric)
-    if field.name.endswith("_minor") or (type_, field.name) in _DECIMAL_FIELDS:
+    if is_decimal_field(type_, field.name):
         return _build_decimal_converters(field.type, field_path)
     return _build_type_converters(field.type, field_path)
+
+
+def get_first_numeric_value(type_: type, field: str) -> int | None:
+    """Return the first value of an enumerated field that is written as a number, if any is."""
+    return _FIRST_NUMERIC_VALUE.get(field) if type_ in (Outcome2, Finding2) else None
+
+
+def is_decimal_field(type_: type, field: str) -> bool:
+    """Return whether a field's integers are written as decimal strings."""
+    return field.endswith("_minor") or (type_, field) in _DECIMAL_FIELDS
 
 
 def _build_decimal_converters(info: inspect.Type, field_path: str) -> Converters:

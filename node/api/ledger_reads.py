@@ -53,6 +53,7 @@ from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.server.http.middleware import PRINCIPAL
 from tallystick.server.http.parameters import parse_path_bytes, parse_query_bytes
 from tallystick.server.http.route import RouteTable
+from tallystick.server.http.schemas import RECEIPT_FILE
 
 _UNTIL_MS = re.compile(r"[0-9]{1,16}")
 
@@ -102,7 +103,7 @@ def with_quorum_read(
     "receipt",
     "GET /v1/receipts/{account}/{id}",
     READERS,
-    wire_format="Receipt file",
+    wire_format=RECEIPT_FILE,
     query={
         "digest": "Return the receipt only if it is for this transaction digest (32 bytes, hex).",
         "body_id": (

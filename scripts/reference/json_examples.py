@@ -5,6 +5,7 @@ import re
 from typing import Any, Final
 
 from reference.formatting import WIDTH
+from tallystick.server.http.receipt_schemas import RECEIPT_REF
 
 _ACCOUNT, _HASH = "8d41" * 10, "5c9e" * 16
 _VALUES: Final[dict[str, tuple[object, ...]]] = {
@@ -24,11 +25,13 @@ _VALUES: Final[dict[str, tuple[object, ...]]] = {
 def list_json_bodies(operation: dict[str, Any]) -> dict[str, Any]:
     """Return the schemas of an operation's request and successful response, if they are JSON."""
     bodies = {"request": operation.get("requestBody"), "response": operation["responses"]["200"]}
-    return {
+    schemas = {
         part: body["content"]["application/json"]["schema"]
         for part, body in bodies.items()
         if body and "application/json" in body["content"]
     }
+    # Of a route's alternative responses, the default one is listed last.
+    return {part: schema.get("anyOf", [schema])[-1] for part, schema in schemas.items()}
 
 
 def build_example(schema: dict[str, Any], models: dict[str, Any], name: str = "") -> object:
@@ -36,6 +39,8 @@ def build_example(schema: dict[str, Any], models: dict[str, Any], name: str = ""
     if "$ref" in schema:
         return build_example(models[schema["$ref"].rpartition("/")[2]], models, name)
     if choices := schema.get("anyOf") or schema.get("oneOf"):
+        if choices == [{"$ref": RECEIPT_REF}, {"type": "null"}]:
+            return None  # it would be most of the example
         example = build_example(choices[0], models, name)
         return None if example == "text" and {"type": "null"} in choices else example
     if "enum" in schema or "const" in schema:

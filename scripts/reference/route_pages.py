@@ -96,6 +96,8 @@ def _render_routes_page(server: str, document: Json) -> str:
     for route in routes:
         operation = document["paths"][route.path][route.method.lower()]
         blocks += _render_route(route, operation)
+        if route.wire_format:
+            continue  # the wire formats have real examples
         for part, schema in list_json_bodies(operation).items():
             if example := build_example(schema, document["components"]["schemas"]):
                 blocks += [f"Example {part}:", render_code_block(format_json(example), "json")]

@@ -13,10 +13,23 @@ from pydantic.json_schema import JsonSchemaMode, models_json_schema
 
 from tallystick.server.http import request_ids, schemas
 from tallystick.server.http.error_responses import CONTENT_TYPE, http_status_for
+from tallystick.server.http.receipt_schemas import RECEIPT_REF, build_receipt_schemas
 from tallystick.server.http.route import Route
+from tallystick.server.http.schema_rules import REF_PREFIX, Schema, apply_rules, walk_schema
 
-_REF = "#/components/schemas/{model}"
+_REF = REF_PREFIX + "{model}"
+_JSON: Final = "application/json"
 _MSGPACK: Final = "application/msgpack"
+_TEXT_TYPES: Final = re.compile(r"(text|multipart)/.*|application/(xml|jsonl|openmetrics-text)")
+"""Every other download is binary, so that no client decodes it as UTF-8."""
+_BEARER: Final = {
+    "type": "http",
+    "scheme": "bearer",
+    "bearerFormat": "JWT",
+    "description": "An access token. A TLS client certificate can replace it, if the server has "
+    "been configured to accept that certificate.",
+}
+"""The only security scheme, because some generators refuse a document that has `mutualTLS`."""
 
 REQUEST_ID: Final = {
     "name": request_ids.HEADER,
@@ -54,7 +67,7 @@ class ApiDescription:
     description: str
     path: Mapping[str, str]
     query: Mapping[str, str | tuple[str, ...]]
-    """Each query parameter's pattern, or several of which its value must match one."""
+    """Each query parameter's pattern, or several of which its value must match exactly one."""
     headers: tuple[Mapping[str, object], ...] = (REQUEST_ID,)
 
 
@@ -75,10 +88,7 @@ def build_openapi_document(
         "paths": paths,
         "components": {
             "schemas": _build_schemas(routes),
-            "securitySchemes": {
-                "bearer": {"type": "http", "scheme": "bearer", "bearerFormat": "JWT"},
-                "certificate": {"type": "mutualTLS"},
-            },
+            "securitySchemes": {"bearer": _BEARER},
         },
     }
 
@@ -100,12 +110,12 @@ def _build_operation(route: Route, description: ApiDescription) -> dict[str, Any
                 ", or both submit and read:accounts for payments that involve the token's accounts"
             )
         operation["description"] = f"{requirement}."
-        operation["security"] = [{"bearer": []}, {"certificate": []}]
+        operation["security"] = [{"bearer": []}]
     if route.request is not None:
         # Released documents list msgpack for every request body, so it stays in the document.
         msgpack_description = route.msgpack_request or "Not supported by this route; send JSON."
         content: dict[str, Any] = {
-            "application/json": {"schema": _schema_ref(route.request)},
+            _JSON: {"schema": _schema_ref(route.request)},
             _MSGPACK: {
                 "schema": {"type": "string", "format": "binary", "description": msgpack_description}
             },
@@ -145,10 +155,12 @@ def _build_parameters(route: Route, description: ApiDescription) -> list[dict[st
 
 
 def _build_responses(route: Route) -> dict[str, Any]:
+    # A generated client asks for JSON if it can, but expects the first media type.
+    media_types = sorted(route.media_types, key=lambda media_type: media_type != _JSON)
     success = {
         "description": "Done.",
         "content": {
-            media_type: _build_success_schema(route, media_type) for media_type in route.media_types
+            media_type: _build_success_schema(route, media_type) for media_type in media_types
         },
     }
     codes_by_status: dict[int, list[str]] = {500: ["INTERNAL"], 503: ["UNAVAILABLE"]}
@@ -174,7 +186,9 @@ def _build_responses(route: Route) -> dict[str, Any]:
 
 
 def _build_success_schema(route: Route, media_type: str) -> dict[str, Any]:
-    if media_type == "application/json":
+    if media_type == _JSON:
+        if route.wire_format == schemas.RECEIPT_FILE:
+            return {"schema": {"$ref": RECEIPT_REF}}
         if route.wire_format:
             text = f'Specified under "{route.wire_format}" in the wire formats reference.'
             return {"schema": {"type": "object", "description": text}}
@@ -182,12 +196,13 @@ def _build_success_schema(route: Route, media_type: str) -> dict[str, Any]:
             return {"schema": {"type": "object"}}
         if route.short_response is None:
             return {"schema": _schema_ref(route.response)}
-        alternatives = [_schema_ref(route.response), _schema_ref(route.short_response)]
+        # A client takes the first that fits, and the short form has all fields of the other.
+        alternatives = [_schema_ref(route.short_response), _schema_ref(route.response)]
         return {"schema": {"anyOf": alternatives}}
     schema = {"type": "string"}
     if media_type == _MSGPACK:
         schema |= {"format": "binary", "description": route.msgpack_response}
-    elif media_type == "application/octet-stream":
+    elif not _TEXT_TYPES.fullmatch(media_type):
         schema["format"] = "binary"
     return {"schema": schema}
 
@@ -201,9 +216,39 @@ def _build_schemas(routes: Sequence[Route]) -> dict[str, Any]:
             models.append((route.response, "serialization"))
         if route.short_response is not None:
             models.append((route.short_response, "serialization"))
-    _, definitions = models_json_schema(models, ref_template=_REF)
+    references, definitions = models_json_schema(models, ref_template=_REF)
     schemas_by_name: dict[str, Any] = definitions["$defs"]
-    return schemas_by_name
+    responses = [schema for (_, mode), schema in references.items() if mode == "serialization"]
+    if any(route.wire_format == schemas.RECEIPT_FILE for route in routes):
+        _add_receipt_schemas(schemas_by_name)
+        responses.append({"$ref": RECEIPT_REF})
+    response_names = _find_referenced_names(responses, schemas_by_name)
+    for name, schema in schemas_by_name.items():
+        apply_rules(schema, is_response=name in response_names)
+    return dict(sorted(schemas_by_name.items()))
+
+
+def _add_receipt_schemas(schemas_by_name: dict[str, Schema]) -> None:
+    """Describe receipts, which the models pass on as plain objects in a field named `receipt`."""
+    for schema in schemas_by_name.values():
+        for part in walk_schema(schema.get("properties", {}).get("receipt", {})):
+            if part.get("type") == "object":
+                part.clear()
+                part["$ref"] = RECEIPT_REF
+    schemas_by_name.update(build_receipt_schemas())
+
+
+def _find_referenced_names(roots: list[Schema], schemas_by_name: dict[str, Schema]) -> set[str]:
+    """Return the names of the schemas that `roots` refer to, at any depth."""
+    names: set[str] = set()
+    unvisited = list(roots)
+    while unvisited:
+        for part in walk_schema(unvisited.pop()):
+            name = part.get("$ref", "").removeprefix(REF_PREFIX)
+            if name and name not in names:
+                names.add(name)
+                unvisited.append(schemas_by_name[name])
+    return names
 
 
 def _schema_ref(model: type[BaseModel]) -> dict[str, str]:
@@ -224,4 +269,5 @@ def defer_document(
 def _string_schema(patterns: str | tuple[str, ...]) -> dict[str, object]:
     if isinstance(patterns, str):
         return {"type": "string", "pattern": patterns}
-    return {"type": "string", "anyOf": [_string_schema(pattern) for pattern in patterns]}
+    # For `anyOf`, Java gets a wrapper class, and sends its debug text as the parameter.
+    return {"type": "string", "oneOf": [_string_schema(pattern) for pattern in patterns]}

@@ -1,6 +1,6 @@
 """JSON types and response models that all servers share."""
 
-from typing import Annotated, Any, Literal, TypeAlias
+from typing import Annotated, Any, Final, Literal, TypeAlias
 
 from pydantic import BaseModel, ConfigDict, StringConstraints
 
@@ -10,6 +10,8 @@ Document: TypeAlias = dict[str, Any]
 """A JSON object whose format is specified elsewhere, such as a receipt, proof or genesis
 document.
 """
+RECEIPT_FILE: Final = "Receipt file"
+"""The `wire_format` of a route that returns a receipt."""
 
 
 class Problem(BaseModel):

@@ -43,7 +43,8 @@ def iter_schema_errors(
     document: Document, schema: Document, value: Any, at: str = "$"
 ) -> Iterator[str]:
     """Yield each mismatch between `value` and `schema`. Only the keywords in our description are
-    supported; any other fails the test.
+    supported; any other fails the test. The schemas allow the fields of later releases, but must
+    list this release's, except in a problem or a receipt's transaction.
     """
     unknown = set(schema) - {
         "$ref",
@@ -91,7 +92,9 @@ def iter_schema_errors(
         for name, item in value.items():
             if name in properties:
                 yield from iter_schema_errors(document, properties[name], item, f"{at}.{name}")
-            elif schema.get("additionalProperties") is False:
+            elif (
+                properties and not at.endswith(".transaction") and schema.get("title") != "Problem"
+            ):
                 yield f"{at}: has an unknown {name}"
 
 

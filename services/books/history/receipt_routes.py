@@ -14,6 +14,7 @@ from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.parameters import parse_path_bytes
+from tallystick.server.http.schemas import RECEIPT_FILE
 from tallystick.services.books.api.dependencies import read_as_viewer
 from tallystick.services.books.api.etag_responses import set_freshness_headers
 from tallystick.services.books.api.route_table import BooksRouteTable
@@ -35,7 +36,7 @@ from tallystick.services.database.visibility import Viewer
 ROUTES: Final = BooksRouteTable(refusals=ACCOUNT_REFUSALS, query=MIN_HEIGHT_PARAM)
 
 
-@ROUTES.add("receipt", "GET /v1/receipts/{account}/{id}", READERS, wire_format="Receipt file")
+@ROUTES.add("receipt", "GET /v1/receipts/{account}/{id}", READERS, wire_format=RECEIPT_FILE)
 async def get_receipt_by_id(request: web.Request) -> web.Response:
     """Get the receipt for a payment of any age. The receipt is the same file that a node returns,
     and it can be verified offline.
@@ -49,7 +50,7 @@ async def get_receipt_by_id(request: web.Request) -> web.Response:
     "receipt_at",
     "GET /v1/receipts/{place}",
     READERS,
-    wire_format="Receipt file",
+    wire_format=RECEIPT_FILE,
     refusals=LOOKUP_REFUSALS,
     shard=ShardScope.TRANSACTION,
 )

@@ -29,7 +29,7 @@ def test_every_route_has_unique_name_and_description() -> None:
 def test_parameter_patterns_accept_documented_examples() -> None:
     patterns = {
         parameter["name"]: "|".join(
-            option["pattern"] for option in parameter["schema"].get("anyOf", [parameter["schema"]])
+            option["pattern"] for option in parameter["schema"].get("oneOf", [parameter["schema"]])
         )
         for parameter in get_operation("history")["parameters"]
     }
