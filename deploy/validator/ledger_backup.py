@@ -8,7 +8,7 @@ from tallystick.deploy.credentials.token_files import warn_before_expiry
 from tallystick.node.config import NodeConfig
 from tallystick.node.maintenance.backup.manifest import Manifest
 from tallystick.node.maintenance.backup.writer import BackupWriter
-from tallystick.node.maintenance.backup_segments import BACKED_UP, SEGMENT_BYTES
+from tallystick.node.maintenance.backup_segments import BACKED_UP, WIRE_CHUNK_BYTES
 from tallystick.node.maintenance.ledger_source import open_node_ledger
 from tallystick.node.maintenance.node_client import NodeClient
 
@@ -35,6 +35,6 @@ def write_backup(
         return writer.finish()
     with open_node_ledger(settings, read_only=True) as store:
         writer = open_writer()
-        for rows in store.export(BACKED_UP, SEGMENT_BYTES):
+        for rows in store.export(BACKED_UP, WIRE_CHUNK_BYTES):
             writer.add(rows)
         return writer.finish()

@@ -27,10 +27,10 @@ SCRATCH_DIR_NAME = "scratch"
 """Name of the directory next to a ledger that holds a command's temporary files. It is deleted
 afterwards.
 """
-JOB_BUFFER_BYTES: Final = 8 * 1024 * 1024
-"""The memtable of a ledger under maintenance. A node's would grow to twice 48 MB."""
-SCRATCH_BUFFER_BYTES: Final = 4 * 1024 * 1024
-"""The memtable of a temporary database, about 20,000 ids."""
+NEW_LEDGER_BUFFER_BYTES: Final = 8 * 1024 * 1024
+"""The memtable of a replacement ledger. A node's would grow to twice 48 MB."""
+JOB_BUFFER_BYTES: Final = 4 * 1024 * 1024
+"""The memtable of any other database that a job opens, about 20,000 ids."""
 JOB_FILTER_BYTES: Final = 2 * 1024 * 1024
 """The id filter of a database in which blocks are executed. Small, as signatures dominate."""
 
@@ -60,7 +60,7 @@ def open_ledger(folder: Path, keys: Keys, lock: FolderLock) -> NodeStore:
 def open_or_create_store(folder: Path, keys: Keys) -> NodeStore:
     """Open or create the database in `folder`. The first of `keys`, if any, encrypts a new one."""
     base_store = LevelStore(
-        folder, JOB_BUFFER_BYTES, filtered_table=schema.TAKEN, filter_bytes=JOB_FILTER_BYTES
+        folder, NEW_LEDGER_BUFFER_BYTES, filtered_table=schema.TAKEN, filter_bytes=JOB_FILTER_BYTES
     )
     return add_encryption(base_store, folder, keys)
 
@@ -72,7 +72,7 @@ def add_encryption(base_store: LevelStore, folder: Path, keys: Keys) -> NodeStor
     return _wrap_encrypted(base_store, lambda: _open_or_create_keyring(folder, keys))
 
 
-def create_scratch_store(folder: Path, write_buffer_bytes: int = SCRATCH_BUFFER_BYTES) -> NodeStore:
+def create_scratch_store(folder: Path, write_buffer_bytes: int = JOB_BUFFER_BYTES) -> NodeStore:
     """Create an empty temporary database, encrypted with a key that is lost when the process
     exits. Its writes are therefore not synced.
     """

@@ -39,6 +39,9 @@ from tallystick.node.storage.folder_contents import list_user_entries
 from tallystick.node.storage.key_encryption_key import KeyEncryptionKey
 from tallystick.node.storage.memory_store import MemoryStore
 
+SEGMENT_ROWS_MAX = 32_768
+"""Ends a segment of small rows early, because they take several times their size in memory."""
+
 
 class BackupWriter:
     """Writes a backup: call `add` with all rows, then `finish`."""
@@ -76,7 +79,7 @@ class BackupWriter:
                 self._tip_key, self._tip = key, value
             self._buffered_rows.append((key, value))
             self._size += len(key) + len(value) + 10
-            if self._size >= SEGMENT_BYTES:
+            if self._size >= SEGMENT_BYTES or len(self._buffered_rows) == SEGMENT_ROWS_MAX:
                 self._flush_segment()
 
     def finish(self) -> Manifest:

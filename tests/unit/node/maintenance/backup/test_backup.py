@@ -309,6 +309,15 @@ def test_backup_with_consensus_state_is_refused(replicas: ReplicaNetwork, tmp_pa
 # -- creating a backup --
 
 
+def test_segment_has_a_limited_number_of_rows(
+    replicas: ReplicaNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tallystick.node.maintenance.backup.writer.SEGMENT_ROWS_MAX", 3)
+    folder = write_backup(replicas, tmp_path / "a", read_stored_rows(replicas))
+    assert max(file.rows for file in read_manifest(folder).files) == 3
+    verify_backup(replicas, folder)
+
+
 def test_backup_is_completed_only_if_its_manifest_can_be_read(
     replicas: ReplicaNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
