@@ -17,6 +17,7 @@ from random import Random
 from secrets import token_bytes
 from typing import Final
 
+from localnet.aged_ledger import add_block_hashes
 from localnet.bulk_client import TransactionFactory, load_root_signer
 from localnet.errors import ScriptError
 from localnet.network import LocalNetwork, find_free_ports
@@ -243,6 +244,11 @@ class BlockWriter:
         for _ in range(count):
             self.factory.now_ms = self.ledger.time_ms + step_ms
             self.seal([], self.ledger.members.quorum)
+
+    def add_block_hashes(self, count: int) -> None:
+        """Add the hashes of `count` blocks after an empty one. Only `finish` may follow."""
+        certify = self._validators.certify
+        self._last_certificate = add_block_hashes(self.ledger, self.store, count, certify)
 
     def upgrade_protocol(self, level: int) -> None:
         """Add a block that upgrades the network to the next protocol level, `level`."""

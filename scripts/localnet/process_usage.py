@@ -1,4 +1,4 @@
-"""Reads a process's CPU time, memory use and children from /proc."""
+"""Reads a process's CPU time, memory use, writes and children from /proc."""
 
 import os
 from collections.abc import Iterator
@@ -30,6 +30,12 @@ def read_memory_mb(pid: int, kind: str = "RssAnon") -> int:
     status = Path(f"/proc/{pid}/status").read_text()
     line = next(line for line in status.splitlines() if line.startswith(f"{kind}:"))
     return int(line.split()[1]) // 1024
+
+
+def read_written_bytes(pid: int) -> int:
+    """Return the bytes that the process has written to disks. Files in memory do not count."""
+    fields = dict(line.split(": ") for line in Path(f"/proc/{pid}/io").read_text().splitlines())
+    return int(fields["write_bytes"])
 
 
 def list_children(pid: int) -> list[int]:

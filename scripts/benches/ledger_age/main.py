@@ -15,13 +15,14 @@ from pathlib import Path
 from rich.console import Group
 from rich.table import Table
 
+from benches.ledger_age import block_hashes, used_ids
 from benches.ledger_age.real_jobs import JOBS, AgedNetwork
 from benches.ledger_age.real_ledger import BLOCKS_PER_PAYMENT, copy_aged_network
 from benches.measurement import SCRIPTS
 from benches.runner import BenchParser, Result, run_and_report
 
 MEMORY_RATIO_MAX = 1.2
-SYNTHETIC_JOBS = {}
+SYNTHETIC_JOBS = {"hashes": block_hashes, "ids": used_ids}
 
 
 def measure(folder: Path, options: argparse.Namespace) -> Result:
