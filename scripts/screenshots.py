@@ -23,6 +23,7 @@ from tallystick.hub import build_iban, build_payment
 from tallystick.hub.samples import CREDITOR, DEBTOR
 
 IMAGES: Final = Path(__file__).resolve().parent.parent / "docs/images"
+WIDTH_PX: Final = 1200
 MARGIN_PX: Final = 8
 TIMEOUT_S: Final = 120
 APPROVER, TREASURER, OFFICER = "Anna Meier", "Tara Novak", "Olga Berg"
@@ -89,6 +90,9 @@ def open_view(tab: Page, view: View) -> None:
 
 def save_screenshot(tab: Page, view: View, file: Path) -> None:
     open_view(tab, view)
+    height_px = tab.evaluate("document.body.scrollHeight")
+    tab.set_viewport_size({"width": WIDTH_PX, "height": height_px + MARGIN_PX})
+    tab.locator(".docked").wait_for(state="detached")
     image = Image.open(BytesIO(tab.screenshot(animations="disabled", full_page=True)))
     bottom_px = tab.locator(view.last).first.evaluate("last => last.getBoundingClientRect().bottom")
     cropped = image.crop((0, 0, image.width, bottom_px + MARGIN_PX)).convert("RGB")
@@ -102,7 +106,7 @@ def take_screenshots(sandbox: Sandbox, chromium: str, folder: Path) -> None:
         links = create_links(sandbox)
         tabs = {person: browser.new_page() for person in (APPROVER, TREASURER, OFFICER)}
         for person, tab in tabs.items():
-            tab.set_viewport_size({"width": 1200, "height": 600})
+            tab.set_viewport_size({"width": WIDTH_PX, "height": 600})
             tab.set_default_timeout(TIMEOUT_S * 1000)
             tab.goto(links[person])
             tab.locator(".who b").wait_for()

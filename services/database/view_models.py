@@ -69,7 +69,8 @@ class LegDetail:
 class LaterStatus(StrEnum):
     """What has become of a payment since its outcome on the ledger. The values are labels."""
 
-    UNDER_REVIEW = "Under review"
+    UNDER_REVIEW = "Held for review"
+    """Screening has paused it. To staff, that is the same as a hold on the ledger."""
     NOT_DELIVERED = "Not delivered"
     """It has settled, but the gateway has withheld its message from the bank's payment hub."""
     RETURNED = "Returned"

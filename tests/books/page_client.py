@@ -8,7 +8,7 @@ with PagesHarness(folder, ledger) as harness:
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from html import unescape
 from http.cookies import SimpleCookie
 from pathlib import Path
@@ -59,6 +59,12 @@ class PageResponse:
             r"<(script|style|head)\b.*?</\1>|<[^>]+>", " ", self.html, flags=re.DOTALL
         )
         return " ".join(unescape(without_tags).split())
+
+    @property
+    def lead(self) -> str:
+        """The text of the page's main part before "Details"."""
+        main = re.search(r'(?s)<main.*?(?=<details class="technical"|</main>)', self.html)[0]
+        return replace(self, html=main).text
 
     def links(self, prefix: str) -> list[str]:
         """Return the link targets that start with `prefix`."""

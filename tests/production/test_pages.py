@@ -57,7 +57,7 @@ def test_both_banks_see_a_gateway_payment_and_their_money(production: Production
         assert payments.count(f"UETR {order.uetr[:8]}") == 1
         assert "731.19 EUR Settled Edda Vossberg" in payments
 
-        treasury = user.open("/").text
+        treasury = user.open("/treasury").text
         assert f"Settlement account {bank.settlement_account}" in treasury
         assert (creditor if bank is payer else debtor).name in treasury
         balance = f"{bank.fetch_balance_minor() / 100:,.2f}"

@@ -136,6 +136,7 @@ def test_officers_clear_one_sanctions_hit_and_seize_the_money_of_another(product
     omar.press("Sign the seizure")
     omar.sees("Seize 520.00 EUR", "seizure-confirmation")
     omar.sign()
+    omar.sees("520.00 EUR was seized")
     omar.open("Return to the case")
     omar.close_case(hit.case, "Sanctions match")
     assert fetch_seized_minor(bank) == seized_minor + 520_00

@@ -11,7 +11,6 @@ from urllib.parse import urlsplit
 
 from playwright.sync_api import expect
 
-from localnet.waiting import wait_until
 from tallystick.deploy.sandbox.layout import PORT_COUNT
 from tests.e2e.browser import DESKTOP, browser, chromium
 from tests.sandbox.sandbox_process import run_cli
@@ -45,7 +44,7 @@ def test_approver_follows_printed_link_and_approves_payment(sandbox, sandbox_pro
     anna.get_by_role("button", name="Sign and approve").click()
     expect(anna.locator("main")).to_contain_text(re.compile("It is approved|It (has )?settled"))
     check_banner(anna, "approved")
-    wait_until(lambda: "settled in block" in anna.reload().text(), "not settled")
+    expect(anna.locator("main")).to_contain_text("settled in block")
 
     anna.get_by_role("button", name="Sign out").click()
     expect(anna.locator("main")).to_contain_text("Each sign-in link works once")

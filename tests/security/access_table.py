@@ -255,6 +255,7 @@ PAGES = {
     **for_routes(
         allow(AUTHENTICATED),
         "GET /",
+        "GET /treasury",
         "GET /compliance",
         "GET /rules",
         "GET /rules/file",

@@ -47,6 +47,7 @@ from tallystick.services.books.treasury.queues import pages as queue_page
 from tallystick.services.books.web import login
 from tallystick.services.books.web.formatting import Zone
 from tallystick.services.books.web.login_methods import SignIn
+from tallystick.services.books.web.navigation import Role, get_role
 from tallystick.services.books.web.oidc_login import OidcSignIn
 from tallystick.services.books.web.page_table import Page, PageTable
 from tallystick.services.books.web.request_context import (
@@ -66,9 +67,14 @@ _SITE_PAGES: Final = PageTable()
 
 @_SITE_PAGES.add("GET /")
 async def show_home_page(page_request: PageRequest) -> web.StreamResponse:
-    """Render the home page: supervision for a supervisor, treasury for everyone else."""
-    if page_request.viewer.everything:
+    """Render the first page of the user's role."""
+    role = get_role(page_request.identity)
+    if role is Role.SUPERVISOR:
         return await supervision.show_supervision_page(page_request)
+    # A colleague's link to the treasury page selects a day or an asset.
+    if role is Role.OFFICER and not page_request.request.query.keys() & {"day", "asset"}:
+        as_of = await page_request.run_query(lambda snapshot, _: snapshot.as_of)
+        return page_request.render_page("officer_home.html", as_of)
     return await treasury.show_treasury_page(page_request)
 
 

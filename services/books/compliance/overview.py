@@ -20,6 +20,7 @@ from tallystick.services.books.compliance.fraud_alerts.pages import (
     can_record_disposition,
     load_day_fraud_alerts,
 )
+from tallystick.services.books.compliance.holds.reasons import load_hold_reasons
 from tallystick.services.books.web.formatting import Day
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
@@ -105,6 +106,7 @@ async def show_worklist_page(page_request: PageRequest) -> web.StreamResponse:
         "compliance.html",
         as_of,
         work=worklist,
+        hold_reasons=await load_hold_reasons(page_request, held_payments),
         case_numbers=await page_request.run_query(find_payment_cases, held_payments, compliance),
         day=day,
         before=cursors.before,

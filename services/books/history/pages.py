@@ -13,6 +13,7 @@ from tallystick.network.wire.transactions import Change, ChangeAsset, ChangeBank
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.services.books.api.dependencies import run_query
 from tallystick.services.books.compliance.fraud_alerts.pages import can_record_disposition
+from tallystick.services.books.compliance.holds.reasons import load_hold_reasons
 from tallystick.services.books.payments.control_signing import can_sign
 from tallystick.services.books.payments.duplicate_check import BEFORE
 from tallystick.services.books.payments.instructions import (
@@ -136,6 +137,7 @@ async def show_payment_page(page_request: PageRequest) -> web.StreamResponse:
         data.as_of,
         payment=payment,
         changes=data.changes,
+        hold_reasons=await load_hold_reasons(page_request, [payment]),
         timeline=data.timeline,
         refunds_max=REFUNDS_SHOWN_MAX,
         still=data.remaining_limit,

@@ -1,16 +1,24 @@
-"""Resolves what a user types for an account: its id, a name or IBAN, or the name of a bank."""
+"""Chooses the accounts that a form offers, and resolves a typed id, name, IBAN or bank."""
 
+from collections.abc import Iterable
+
+from tallystick.network.proofs.governance_records import ISSUER
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.books.people.payee_directory import resolve_payee
 from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.database.queries.account_history import read_balances
 from tallystick.services.database.queries.bank_accounts import (
     derive_root_account,
+    get_role_holders,
     get_settlement_accounts,
+    list_blocked_funds_accounts,
+    list_pooled_accounts,
 )
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.shard_access import is_foreign_bank
-from tallystick.services.database.view_models import Party
+from tallystick.services.database.view_models import IndexedAccount, Party
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.personal_data.identifiers import fold_text
 
 
@@ -47,3 +55,23 @@ def _find_bank_account(snapshot: ReadSnapshot, bank: int) -> bytes | None:
     if is_foreign_bank(snapshot, bank):
         return None
     return get_settlement_accounts(snapshot).get(bank, derive_root_account(snapshot.genesis, bank))
+
+
+def select_paying_accounts(
+    snapshot: ReadSnapshot, viewer: Viewer, bank: int, accounts: Iterable[IndexedAccount]
+) -> tuple[IndexedAccount, ...]:
+    """Leave out the accounts that hold seized money or exist only to sign.
+
+    Reviewers have no role on the ledger, but their accounts never have a balance.
+    """
+    pooled = list_pooled_accounts(snapshot, bank)
+    excluded = {
+        holder for role, holder in get_role_holders(snapshot, bank).items() if role != ISSUER
+    }
+    excluded.update(list_blocked_funds_accounts(snapshot, viewer))
+    return tuple(
+        known
+        for known in accounts
+        if known.account in pooled
+        or (known.account not in excluded and read_balances(snapshot, viewer, known.account))
+    )

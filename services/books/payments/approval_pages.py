@@ -20,6 +20,11 @@ from tallystick.services.books.payments.approvals.preparation import (
     build_actions,
     describe_for_viewer,
 )
+from tallystick.services.books.payments.approvals.summary import (
+    build_title,
+    iter_main_terms,
+    list_all_terms,
+)
 from tallystick.services.books.payments.form import SUBMITTER, save_reference
 from tallystick.services.books.payments.signed_actions import can_submit_transactions
 from tallystick.services.books.web.browser_signatures import (
@@ -159,7 +164,7 @@ async def _render_approval(
     described_views = await page_request.run_query(
         describe_approvals, [view], page_request.pages.zone
     )
-    _, description, _ = described_views[0]
+    _, description, message = described_views[0]
     pseudonym = await build_actions(page_request).get_pseudonym()
     signers = [step.author for step in view.stored.signing_steps]
     return page_request.render_page(
@@ -168,6 +173,8 @@ async def _render_approval(
         status,
         approval=view,
         description=description,
+        main_terms=list(iter_main_terms(description, message)),
+        all_terms=list_all_terms(description),
         can_submit=can_submit_transactions(page_request),
         is_preparer=signers[0] == pseudonym,
         has_signed=pseudonym in signers,
@@ -192,6 +199,7 @@ def describe_approvals(
         summary = None
         if view.stored.message is not None:
             summary = summarize_message(view.stored.message.document)
-            description = add_message_facts(description, summary)
+            facts = add_message_facts(description, summary).facts
+            description = Description(build_title(description, summary), facts)
         rows.append((view, description.with_reference(view.reference), summary))
     return rows

@@ -34,7 +34,7 @@ from tallystick.wallet.errors import WalletError
 
 Control: TypeAlias = Restrict | Attest | Seize | ManageQueue | Resolve
 Fact: TypeAlias = tuple[str, str | bytes]
-"""A label, with a text or with an account that is shown by its loaded name."""
+"""A label with a text, an account that is shown by its loaded name, or a digest for "Details"."""
 
 _BACK_URL_PATTERN: Final = re.compile(
     r"/accounts/[0-9a-f]{40}/controls|/cases/[0-9]{1,15}/blocked|/queue/[0-9a-f]{64}"
@@ -43,9 +43,7 @@ _FIRST_APPROVAL_MESSAGE: Final = (
     "Your approval is recorded. The restriction stays in force until another reviewer signs the "
     "same change, within 24 hours."
 )
-_UNKNOWN_OUTCOME_MESSAGE: Final = (
-    "The transaction may still take effect. Go back and check before you sign again."
-)
+_UNKNOWN_OUTCOME_MESSAGE: Final = "The transaction may still take effect. Do not sign it again."
 
 log = structlog.get_logger("tallystick.books.pages")
 
@@ -133,8 +131,7 @@ async def submit_signed_control(page_request: PageRequest) -> web.StreamResponse
             signed_control, page_request.identity.token
         )
     except WalletError as error:
-        message = f"{error.message} {_UNKNOWN_OUTCOME_MESSAGE}"
-        return _render_failure_page(page_request, "Not confirmed", message, back_url, 202)
+        return _render_unconfirmed_page(page_request, error.message, back_url)
     if isinstance(outcome, Rejected) and outcome.reason is RejectReason.SECOND_APPROVAL_NEEDED:
         return page_request.render_page(
             "control_sign.html",
@@ -145,19 +142,25 @@ async def submit_signed_control(page_request: PageRequest) -> web.StreamResponse
             back=back_url,
         )
     if isinstance(outcome, Rejected):
-        return _render_failure_page(
-            page_request, "Rejected by the ledger", outcome.reason.sentence, back_url, 409
+        return page_request.render_page(
+            "control_sign.html",
+            status=409,
+            heading="Rejected by the ledger",
+            fault=outcome.reason.sentence,
+            back=back_url,
         )
     if not isinstance(outcome, Settled):
-        message = f"{outcome}. {_UNKNOWN_OUTCOME_MESSAGE}"
-        return _render_failure_page(page_request, "Not confirmed", message, back_url, 202)
+        return _render_unconfirmed_page(page_request, f"{outcome}.", back_url)
     location = f"{back_url}?{MIN_HEIGHT}={outcome.receipt.outcome.height}"
     return redirect(location)
 
 
-def _render_failure_page(
-    page_request: PageRequest, title: str, error_message: str, back_url: str, status: int
-) -> web.Response:
+def _render_unconfirmed_page(page_request: PageRequest, reason: str, back_url: str) -> web.Response:
     return page_request.render_page(
-        "control_sign.html", status=status, heading=title, fault=error_message, back=back_url
+        "control_sign.html",
+        status=202,
+        heading="Not confirmed",
+        fault=f"{reason} {_UNKNOWN_OUTCOME_MESSAGE}",
+        is_unconfirmed=True,
+        back=back_url,
     )

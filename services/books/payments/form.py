@@ -29,7 +29,11 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Priority, Transaction, Transfer
 from tallystick.network.wire.transactions.instructions import InstructionOption
-from tallystick.services.books.payments.account_fields import resolve_account, resolve_party
+from tallystick.services.books.payments.account_fields import (
+    resolve_account,
+    resolve_party,
+    select_paying_accounts,
+)
 from tallystick.services.books.payments.approvals.preparation import render_approval_if_required
 from tallystick.services.books.payments.duplicate_check import (
     can_derive_retry_id,
@@ -50,7 +54,9 @@ from tallystick.services.books.web.request_context import PageRequest, redirect
 from tallystick.services.database.cursor import LedgerPosition, parse_position
 from tallystick.services.database.queries.account_lookup import list_accounts, load_accounts
 from tallystick.services.database.queries.active_limits import list_asset_codes
-from tallystick.services.database.queries.bank_accounts import get_settlement_accounts
+from tallystick.services.database.queries.bank_accounts import (
+    get_settlement_accounts,
+)
 from tallystick.services.database.queries.name_lookup import require_readable_account
 from tallystick.services.database.queries.payments import find_payment_by_key, get_payment
 from tallystick.services.database.read_snapshot import ReadSnapshot
@@ -277,23 +283,21 @@ async def submit_payment(page_request: PageRequest) -> web.StreamResponse:
     except WalletError as error:
         # After "Check again", the first submission may have been accepted.
         if isinstance(error, OutcomeUnknown) or "again" in form_data:
-            return _render_outcome_unknown(
-                page_request, form_input, transfer, form_data, error.message
-            )
+            return _render_outcome_unknown(page_request, form_input, transfer, error.message)
         hint = "" if error.reference is None else error.hint
         form_error = FormError(NOT_ACCEPTED_TITLE, f"{error.message} {hint}".strip())
         return await _render_retry(page_request, form_input, form_data, form_error)
     except Exception:  # the payment may have been sent despite the error
         log.exception("unexpected error while submitting a payment")
         message = "An internal error occurred; see the books service's log."
-        return _render_outcome_unknown(page_request, form_input, transfer, form_data, message)
+        return _render_outcome_unknown(page_request, form_input, transfer, message)
     receipt = getattr(outcome, "receipt", None)
     if receipt is None:
         if isinstance(outcome, Expired):
             return await _render_retry(
                 page_request, form_input, form_data, FormError(NOT_PAID_TITLE, _EXPIRED_MESSAGE)
             )
-        return _render_outcome_unknown(page_request, form_input, transfer, form_data, str(outcome))
+        return _render_outcome_unknown(page_request, form_input, transfer, str(outcome))
     position = LedgerPosition(receipt.outcome.height, receipt.outcome.index)
     was_settled = getattr(outcome, "settled_before", False)
     was_rejected = getattr(outcome, "rejected_before", False)
@@ -364,7 +368,6 @@ def _render_outcome_unknown(
     page_request: PageRequest,
     form_input: PaymentFormInput,
     transfer: Transfer | Instruction,
-    form_data: dict[str, str],
     reason: str,
 ) -> web.Response:
     """Render the page for a payment whose outcome is unknown, with a button to check again."""
@@ -374,10 +377,6 @@ def _render_outcome_unknown(
         form_input=form_input,
         why=reason,
         until_ms=transfer.valid_until_ms,
-        transaction=form_data["transaction"],
-        signature=form_data["signature"],
-        request_text=form_data.get("request", ""),
-        occasion=form_data.get("occasion", ""),
     )
 
 
@@ -441,6 +440,8 @@ def load_payment_form_options(
         accounts = tuple(dict.fromkeys((*load_accounts(snapshot, [settlement]), *accounts)))
     if len(accounts) > PAYER_OPTIONS_MAX:
         accounts = accounts[:1]
+    elif bank is not None:
+        accounts = select_paying_accounts(snapshot, viewer, bank, accounts)
     return snapshot.as_of, accounts, list_asset_codes(snapshot)
 
 

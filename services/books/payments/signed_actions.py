@@ -4,7 +4,6 @@ The page that offers an action builds its transaction under a derived idempotenc
 click, a reload or a second tab therefore signs the same key, which the ledger accepts only once.
 """
 
-from collections.abc import Mapping
 from typing import Final, TypeAlias
 
 import structlog
@@ -136,18 +135,16 @@ async def submit_signed_action(page_request: PageRequest) -> web.StreamResponse:
     except WalletError as error:
         # After "Check again", the first submission may have been accepted.
         is_refused = not isinstance(error, OutcomeUnknown) and "again" not in form
-        return _render_unconfirmed_action(page_request, draft.id, form, error.message, is_refused)
+        return _render_unconfirmed_action(page_request, draft.id, error.message, is_refused)
     except Exception:  # the transaction may have been sent despite the error
         log.exception("unexpected error while submitting a transaction")
         reason = "An internal error occurred; see the books service's log."
-        return _render_unconfirmed_action(page_request, draft.id, form, reason)
+        return _render_unconfirmed_action(page_request, draft.id, reason)
     if isinstance(outcome, Expired) and outcome.receipt is None:
-        return _render_unconfirmed_action(
-            page_request, draft.id, form, _EXPIRED_MESSAGE, is_refused=True
-        )
+        return _render_unconfirmed_action(page_request, draft.id, _EXPIRED_MESSAGE, is_refused=True)
     path = _outcome_page_path(draft, outcome, is_check="again" in form)
     if not path:
-        return _render_unconfirmed_action(page_request, draft.id, form, str(outcome))
+        return _render_unconfirmed_action(page_request, draft.id, str(outcome))
     return redirect(path)
 
 
@@ -167,7 +164,6 @@ def _outcome_page_path(draft: SignedAction, outcome: Outcome, is_check: bool) ->
 def _render_unconfirmed_action(
     page_request: PageRequest,
     payment_id: bytes,
-    form: Mapping[str, str],
     reason: str,
     is_refused: bool = False,
 ) -> web.Response:
@@ -177,6 +173,4 @@ def _render_unconfirmed_action(
         id=payment_id.hex(),
         why=reason,
         is_refused=is_refused,
-        transaction=form["transaction"],
-        signature=form["signature"],
     )

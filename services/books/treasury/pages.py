@@ -175,6 +175,7 @@ class TreasuryPageData:
     """The current state of the account's bank."""
 
 
+@PAGES.add("GET /treasury")
 async def show_treasury_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the treasury page of the user's bank, or of the first account in their token."""
     viewer = page_request.viewer
@@ -199,7 +200,7 @@ async def _render_treasury_page(
     zone = page_request.pages.zone.info
     data = await page_request.run_query(load_treasury_data, subject, asset, day, zone)
     is_owner = not page_request.viewer.everything
-    page_path = "/" if isinstance(subject, int) else f"/accounts/{subject.hex()}"
+    page_path = page_request.request.path
     return page_request.render_page(
         "treasury.html", data.as_of, screen=data, day=day, owns=is_owner, page_path=page_path
     )

@@ -97,7 +97,8 @@ class PageRequest:
         """The values that whichever page answers this request can read.
 
         `own_account` is the user's reviewer account, once the reviewers are loaded. `entered` has
-        the fields that a signing page's Back button returns to their form.
+        the fields that a signing page's Back button returns to their form, and `submitted` has
+        those of this request, once they are read.
         """
         defaults: dict[str, Any] = {"account_names": {}, "own_account": None, "entered": None}
         self.request.setdefault(_TEMPLATE_VALUES, defaults)
@@ -127,6 +128,7 @@ class PageRequest:
             raise Refused(
                 RejectReason.FORBIDDEN, "This form has expired or did not come from this site."
             )
+        self.template_values["submitted"] = form
         return form
 
     def require_officer(self) -> Officer:
@@ -351,6 +353,7 @@ def render_error_page(
         status=status,
         kind=status,
         detail=detail,
+        has_gap=bool(pages.books.gaps),
         explained=reason is RejectReason.FORBIDDEN and bool(detail),
     )
     if status in (429, 503):

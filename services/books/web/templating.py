@@ -6,11 +6,10 @@ browsers cache static files.
 
 import gzip
 from collections.abc import Mapping
-from dataclasses import dataclass
 from functools import cache
 from hashlib import sha256
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 from aiohttp import hdrs, web
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
@@ -19,8 +18,9 @@ from markupsafe import Markup
 from tallystick.contracts.aml.explanations import format_restrictions
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.money import asset_decimals, format_amount
-from tallystick.services.books.web import formatting
+from tallystick.services.books.web import formatting, rule_texts
 from tallystick.services.books.web.formatting import Zone
+from tallystick.services.books.web.navigation import build_navigation
 from tallystick.services.books.web.sessions import (
     CSRF_COOKIE,
     Identity,
@@ -32,7 +32,6 @@ from tallystick.services.database.queries import limit_findings, rejection_advic
 from tallystick.services.database.queries.bank_decisions import describe_status
 from tallystick.services.database.queries.entry_advice import DAY_CLOSED_ADVICE, advice_for_entry
 from tallystick.services.database.view_models import AsOf
-from tallystick.services.database.visibility import ComplianceDetail
 from tallystick.wallet.core.change_description import RULE_SCOPES, format_score, format_score_rule
 
 WEB_FOLDER: Final = Path(__file__).parent
@@ -65,14 +64,6 @@ CONTENT_TYPES: Final[Mapping[str, str]] = {
     ".txt": "text/plain",
     ".woff2": "font/woff2",
 }
-
-
-@dataclass(frozen=True, slots=True)
-class Tab:
-    """A link in the main navigation."""
-
-    path: str
-    name: str
 
 
 def describe_limit_scope(rule: int) -> str:
@@ -186,8 +177,9 @@ class PageRenderer:
             "score_rule": format_score_rule,
             "span": describe_limit_scope,
             "finding_says": rejection_advice.describe_finding,
-            "limit_finding_says": limit_findings.describe_limit_finding,
-            "limit_row_says": limit_findings.describe_limit_row,
+            "limit_finding_says": rule_texts.describe_finding,
+            "limit_row_says": rule_texts.describe_limit,
+            "alert_reason": rule_texts.group_amounts,
             "limit_quantity": limit_findings.format_limit_quantity,
             "restriction_says": format_restrictions,
             "strongest": rejection_advice.most_severe_finding,
@@ -212,10 +204,12 @@ class PageRenderer:
         browser_id = get_browser_id(request)
         today = self._zone.day_containing(now_ms)
         is_live = as_of is not None and "live" in template.blocks
+        section = "/" + request.path.split("/")[1]
+        own_work = cast("Mapping[str, object]", values.get("own_work") or {})
         context = {
             "identity": identity,
-            "tabs": () if identity is None else navigation_tabs(identity),
-            "here": "/" + request.path.split("/")[1],
+            "navigation": identity and build_navigation(identity, {section, *own_work}),
+            "here": section,
             "again": request.path_qs,
             "sought": "",
             "own_work": None,
@@ -267,27 +261,6 @@ class PageRenderer:
             return f"{moment.day} {moment:%b, %H:%M}"
 
         return format_time
-
-
-def navigation_tabs(identity: Identity) -> tuple[Tab, ...]:
-    """Return the navigation tabs that the user has access to. The first is the home page."""
-    viewer = identity.viewer
-    if viewer.everything or viewer.bank is not None:
-        home_tab = Tab("/", "Supervision" if viewer.everything else "Treasury")
-        tabs = [home_tab, Tab("/compliance", "Compliance"), Tab("/rules", "Rules")]
-    else:
-        tabs = [Tab("/", "Account")]
-    if viewer.can_see_compliance(ComplianceDetail.CASES, compliance=identity.compliance):
-        tabs[2:2] = Tab("/cases", "Cases"), Tab("/customers", "Customers")  # after Compliance
-    tabs += [Tab("/payments", "Payments"), Tab("/pending", "Pending")]
-    if viewer.staff_bank is not None or (viewer.is_customer and identity.token):
-        tabs.append(Tab("/approvals", "Approvals"))
-    tabs.append(Tab("/accounts", "Accounts"))
-    if viewer.staff_bank is not None:
-        tabs.append(Tab("/payees", "Payees"))
-    if identity.token:
-        tabs.append(Tab("/pay", "Pay"))
-    return tuple(tabs)
 
 
 def _html_response(text: str | Markup, status: int) -> web.Response:

@@ -39,6 +39,12 @@ Outcome = Literal["unordered", "pending", "settled", "failed"]
 UNFUNDED: Final = RejectReason.INSUFFICIENT_FUNDS.code
 MANUAL_RELEASE: Final = b"by-hand:"
 """Starts the id of the lift that releases a credit without its message."""
+_STILL_PENDING: Final = "The payment is still pending on the ledger."
+_NOT_BLOCKED: Final = (
+    "The amount is not blocked yet. If this persists, see the fraud service's log."
+)
+_NOT_RETURNED: Final = "The return has not settled yet."
+_NOT_RELEASED: Final = "The payment is not released yet."
 _BY_HAND: Final = (
     "A reviewer can block it with `tallystick controls block` and its reference, except on a root "
     "account."
@@ -83,6 +89,12 @@ class Enforcement:
         # The ledger itself blocks what a customer has when it declines their payment.
         return self.outcome == "failed" and (self.was_pending or self.is_pooled)
 
+    @property
+    def is_in_progress(self) -> bool:
+        """Whether a step is outstanding that the services take unaided, and that has not failed."""
+        automatic_steps = _STILL_PENDING, _NOT_BLOCKED, _NOT_RETURNED, _NOT_RELEASED
+        return self.describe_outstanding_step() in automatic_steps
+
     def find_return_error(self) -> str:
         """Return why an incoming payment cannot be returned, or ""."""
         states = set(self.hits.values())
@@ -108,7 +120,7 @@ class Enforcement:
         if payment.is_incoming:
             step = self._describe_incoming_step()
         elif self.outcome == "pending" and ("confirmed" in self.hits.values() or payment.refusal):
-            step = "The payment is still pending on the ledger."
+            step = _STILL_PENDING
         else:
             return ""
         if step and payment.refusal:
@@ -130,7 +142,7 @@ class Enforcement:
             return f"{cause} The fraud service blocks it once the account has enough free funds."
         if refusal:
             return f"The ledger refused to block the amount with {refusal}. {_BY_HAND}"
-        return "The amount is not blocked yet. If this persists, see the fraud service's log."
+        return _NOT_BLOCKED
 
     def _describe_incoming_step(self) -> str:
         if self.payment.state != "held":
@@ -142,11 +154,11 @@ class Enforcement:
                 )
             if self.payment.state == "returning" and self.free_minor < self.blocked_minor:
                 return "The return needs free funds. Fund the account, or lift the block."
-            return "The return has not settled yet."
+            return _NOT_RETURNED
         if self.is_cleared:
             if self.seized_minor:
                 return "The amount was seized, so the payment is not delivered."
-            return "The payment is not released yet."
+            return _NOT_RELEASED
         if self.blocked_minor + self.seized_minor < self.payment.amount_minor:
             return (
                 "The block was lifted. If the database was restored, ask your payment hub whether "

@@ -102,6 +102,7 @@ def build_payment_views(snapshot: ReadSnapshot, key: CaseKey) -> tuple[StoppedPa
             state=payment.state,
             status=_describe_status(enforcement),
             outstanding=outstanding,
+            is_in_progress=enforcement.is_in_progress,
             is_waived=payment.is_waived,
             can_return=payment.state == "held" and not enforcement.find_return_error(),
             approved_action=payment.approved_action,

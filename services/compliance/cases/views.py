@@ -200,6 +200,8 @@ class StoppedPaymentView:
     status: str
     outstanding: str
     """What the ledger has not done yet and why, or empty."""
+    is_in_progress: bool
+    """Whether `outstanding` needs only time."""
     is_waived: bool
     can_return: bool
     approved_action: str | None

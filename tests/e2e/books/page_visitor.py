@@ -1,6 +1,7 @@
 """Opens the books service's pages in a browser, checks each one, and records which were opened."""
 
 import json
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -15,6 +16,9 @@ from tallystick.wallet.keys import keystore
 from tests.books.page_client import PagesHarness
 from tests.e2e.browser import AXE, PHONE, WALLET_SCRIPT, BrowserWallet, find_axe_violations
 from tests.sim.crypto import derive_spend_key
+
+HASH = re.compile("[0-9a-f]{64}")
+PAGES_ABOUT_HASHES = ("access_log", "ask")
 
 
 @dataclass
@@ -97,6 +101,8 @@ class Visitor:
         tab = self.tab
         actual = self.log.templates[-1], response.status
         assert actual == (template, status), f"{actual} at {tab.url}: {tab.inner_text('main')}"
+        if template not in self.log.inspected:
+            self._check_first_impression(template)
         tab.evaluate("document.querySelectorAll('details').forEach(each => each.open = true)")
         if tab.evaluate("document.documentElement.scrollWidth") > PHONE["width"]:
             self.problems.append(f"{tab.url}: {template} scrolls sideways")
@@ -105,6 +111,12 @@ class Visitor:
             tab.screenshot(path=self.log.screenshots / f"{template}.png")
             if AXE.is_file():
                 self.problems += find_axe_violations(tab)
+
+    def _check_first_impression(self, template: str) -> None:
+        if template not in PAGES_ABOUT_HASHES and HASH.search(self.tab.inner_text("main")):
+            self.problems.append(f"{self.tab.url}: {template} shows a hash outside of Details")
+        if self.tab.locator(".main-action").count() == 1:
+            expect(self.tab.locator(".main-action button").first).to_be_in_viewport(ratio=0.9)
 
 
 @contextmanager

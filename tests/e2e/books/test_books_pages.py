@@ -8,12 +8,14 @@ drives Debian's Chromium, which can reach only this machine. axe-core checks acc
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
 import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Page, expect
 
 from localnet.waiting import TIMEOUT_S
+from tests.books.hit_bank import open_hit_bank
 from tests.books.ledgers import EverydayScenario, build_everyday_scenario
 from tests.books.page_client import PagesHarness
 from tests.e2e.browser import AXE, DESKTOP, PHONE, browser, chromium, find_axe_violations
@@ -245,3 +247,24 @@ def test_expired_session_replaces_page_with_sign_in(browser: Browser, pages: Pag
     finally:
         pages.clock.ms = now_ms
         context.close()
+
+
+def test_case_shows_its_next_step_by_itself_and_keeps_a_typed_note(
+    browser: Browser, tmp_path: Path
+) -> None:
+    with open_hit_bank(tmp_path) as bank:
+        bank.name(bank.customer(), "Tavrik Olmusen")
+        bank.publish("OLMUSEN, Tavrik")
+        token = bank.harness.token("read:own compliance", bank.root.bank, sub="anna.keller")
+        with signed_in_tab(browser, bank.harness, token) as tab:
+            tab.get_by_role("link", name="Tavrik Olmusen").click()
+            tab.get_by_label("Reason for your decision").fill("Same passport.")
+            tab.get_by_role("button", name="Confirm and block").click()
+            notice, note = tab.get_by_role("status"), tab.get_by_label("Add a note")
+            expect(notice).to_contain_text("The hit is confirmed. Waiting for the ledger")
+            expect(notice).to_be_focused()
+            note.fill("Reported by")
+            bank.enforce()
+            expect(notice).to_contain_text("You can now close the case")
+            expect(note).to_have_value("Reported by")
+            expect(note).to_be_focused()

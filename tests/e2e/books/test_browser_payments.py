@@ -50,7 +50,7 @@ def test_payment_signed_in_browser_wallet_settles(network, chromium):
         tab.fill("#amount", "12,50")
         tab.fill("#id", "invoice-77")
         tab.click("text=Review payment")
-        expect(tab.locator("dl")).to_contain_text("12.50 USD")
+        expect(tab.locator("dl").first).to_contain_text("12.50 USD")
         sign_and_pay(tab)
         expect(tab.locator("h1")).to_contain_text("bank-a paid 12.50 USD to bank-b")
         expect(tab.locator("dl").first).to_contain_text("invoice-77")

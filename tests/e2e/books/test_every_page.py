@@ -58,14 +58,13 @@ REFRESH_SCRIPT = """async (isSigningOut) => {
 
 
 class IndexingBank(FakeBank):
-    """Indexes each submitted transaction at once, or raises `next_error` instead of ordering it."""
+    """Indexes each submitted transaction at once, or raises `error` instead of ordering it."""
 
-    next_error: Exception | None = None
+    error: Exception | None = None
 
     async def send(self, signed, token):
-        error, self.next_error = self.next_error, None
-        if error is not None:
-            raise error
+        if self.error is not None:
+            raise self.error
         outcome = await super().send(signed, token)
         await asyncio.to_thread(self.harness.index_new_blocks)
         return outcome
@@ -130,6 +129,7 @@ def supervise(site: Site) -> None:
         user.open("/search?q=birch", "search")
         user.sees("Birch & Sons <Bank>")
         user.open("/payments", "payments")
+        expect(user.tab.locator(".payments tbody tr").first).to_be_in_viewport()
         user.open("/accounts", "accounts")
         for path in ("/rules/file", "/payments/file", "/accounts/file"):
             assert len(user.download(path).splitlines()) > 1, path
@@ -141,6 +141,7 @@ def read_statements(site: Site) -> None:
     payment = f"/payments/{bank.scenario.places['split']}"
     with site.visit("read:own", bank.root) as user:
         user.open("/", "treasury")
+        user.open("/treasury", "treasury")
         user.open(account, "treasury")
         user.open(f"{account}/history", "history")
         user.open(payment, "payment")
@@ -181,9 +182,9 @@ def pay(site: Site) -> None:
         payee = bank.scenario.shop.account.hex()
         user.fill(payer=payer.account.hex(), payee=payee, asset="EUR", amount="12,50")
         user.press("Review payment", "sign")
-        bank.next_error = UNKNOWN_OUTCOME
+        bank.error = UNKNOWN_OUTCOME
         user.press("Sign and pay", "pay_open", 202)
-        user.press("Check again", "payment")
+        bank.error = None
         user.sees("paid 12.50 EUR")
 
 
@@ -207,8 +208,9 @@ def request_payments(site: Site) -> None:
         user.press("Open request", "asked")
         user.fill(payer=payer.account.hex())
         user.press("Review payment", "sign")
-        bank.next_error = NotSent(RejectReason.NOT_READY)
+        bank.error = NotSent(RejectReason.NOT_READY)
         user.press("Sign and pay", "asked_again", 400)
+        bank.error = None
         user.press("Try again", "sign")
 
 
@@ -222,9 +224,9 @@ def issue_and_redeem(site: Site) -> None:
         user.open("/redeem", "redeem")
         user.fill(amount="30", asset="EUR")
         user.press("Review redemption", "action_sign")
-        bank.next_error = UNKNOWN_OUTCOME
+        bank.error = UNKNOWN_OUTCOME
         user.press("Sign and redeem", "action_open", 202)
-        user.press("Check again", "payment")
+        bank.error = None
         user.sees("redeemed 30.00 EUR")
 
 
@@ -252,19 +254,23 @@ def manage_queue(site: Site) -> None:
         user.open(f"{payment}/send", "queued_payment")
         user.open(payment, "queued_payment")
         user.fill(account=site.bank.root.account.hex())
-        user.press("Move to end", "control_sign")
+        user.tab.get_by_label("Move to end").check()
+        user.press("Change this payment", "control_sign")
         user.press("Sign and submit", "queued_payment")
 
 
 def review_held_payment(site: Site) -> None:
     with site.visit("read:own submit compliance", site.bank.reviewer) as user:
+        user.open("/", "officer_home")
         user.open("/compliance", "compliance")
         payment = user.find_link("/waiting/")
         user.open(f"{payment}/send", "case")
         user.open(payment, "case")
         user.fill(account=site.bank.reviewer.account.hex())
         user.press("Deny", "decide_sign")
-        user.press("Sign and deny", "case")
+        site.bank.error = UNKNOWN_OUTCOME
+        user.press("Sign and deny", "case", 202)
+        site.bank.error = None
         user.sees("Denied by")
 
 
@@ -277,9 +283,14 @@ def restrict_account(site: Site) -> None:
         user.open("/compliance/reports", "reported_payments")
         user.open("/compliance/incoming", "incoming_findings")
         user.open(controls_path(customer), "account_controls")
-        user.press("Stop debits", "control_sign")
-        user.press("Sign and submit", "account_controls")
-        user.sees("Lift")
+        user.tab.get_by_label("Stop debits").check()
+        user.press("Add a restriction", "control_sign")
+        site.bank.error = UNKNOWN_OUTCOME
+        user.press("Sign and submit", "control_sign", 202)
+        site.bank.error = None
+        user.tab.get_by_label("Close the account").check()
+        user.press("Lift", "control_sign")
+        user.sees("Lifts: debits stopped")
 
 
 def freeze_customers(site: Site) -> None:

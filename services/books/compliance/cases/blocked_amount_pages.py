@@ -159,7 +159,7 @@ def _render_seizure_page(
         now_ms=page_request.now_ms,
         valid_for_ms=seizure.valid_until_ms - page_request.now_ms,
     )
-    facts.append(("Digest of the seizure", plan.digest.hex()))
+    facts.append(("Digest of the seizure", plan.digest))
     title = f"Endorse the seizure of {amount_text}"
     return control_signing.render_sign_page(
         page_request, endorsement, title, facts, _page_path(case_number)

@@ -19,6 +19,7 @@ from tallystick.services.books.compliance.cases.filters import (
     parse_enum_field,
 )
 from tallystick.services.books.compliance.cases.flow_diagram import build_flow_diagram
+from tallystick.services.books.compliance.cases.progress import assess_progress
 from tallystick.services.books.compliance.cases.routes import send_case_export, send_case_sheet
 from tallystick.services.books.payments.account_fields import resolve_account
 from tallystick.services.books.web.page_table import PageTable
@@ -47,8 +48,12 @@ from tallystick.services.compliance.cases.views import (
     CaseOutcome,
 )
 from tallystick.services.compliance.screening.signed_log import SignatureRequired
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.queries.current_payments import attach_later_statuses
 from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import IndexedPayment
 from tallystick.services.database.visibility import Officer, Viewer
+from tallystick.services.sql.batches import batched
 from tallystick.wallet.core.screening_statements import build_statement_typed_data
 
 _FILTERS: Final = ("state", "source", "outcome", "owner", "account", "from", "to")
@@ -182,6 +187,7 @@ async def _render_sign_page(
         await page_request.run_query(lambda snapshot, _: snapshot.as_of),
         statement=statement,
         alerts=alerts,
+        current_payments=await page_request.run_query(_load_current_payments, alerts),
         fields={name: form[name] for name in ("action", "alert", "text", "change") if name in form},
         typed=json.dumps(build_statement_typed_data(statement)),
         chain=hex(page_request.terms.chain),
@@ -238,7 +244,9 @@ async def _render_case_page(
         case.as_of,
         400 if error_message else 200,
         case=case,
+        current_payments=await page_request.run_query(_load_current_payments, case.alerts),
         blocked=blocked_amounts,
+        progress=assess_progress(case, page_request.now_ms),
         diagrams=[
             (customer.name, flow, build_flow_diagram(flow))
             for customer, flows in case.customer_flows
@@ -259,6 +267,18 @@ def _load_case(
 ) -> tuple[CaseFile, list[BlockedAmount]]:
     case = load_case_file(snapshot, officer, number)
     return case, list_case_blocked_amounts(snapshot, viewer, case)
+
+
+def _load_current_payments(
+    snapshot: ReadSnapshot, viewer: Viewer, alerts: Sequence[AlertView]
+) -> dict[LedgerPosition, IndexedPayment]:
+    """Return the alerts' payments with the status that the payment list shows."""
+    payments = [alert.ended or alert.payment for alert in alerts if alert.payment]
+    return {
+        payment.place: payment
+        for batch in batched(payments)
+        for payment in attach_later_statuses(snapshot, viewer, batch)
+    }
 
 
 def _parse_case_change(

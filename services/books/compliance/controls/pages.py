@@ -57,9 +57,13 @@ ACTIONS: Final = {
     "stop-debits": (RestrictionFlag.NO_DEBITS, "Stop debits", "No payment can leave."),
     "stop-credits": (RestrictionFlag.NO_CREDITS, "Stop credits", "No payment can arrive."),
     "freeze": (FREEZE_FLAGS, "Freeze", "No payment can leave or arrive until this is lifted."),
-    "close": (RestrictionFlag.CLOSED, "Close", "No payment can leave or arrive."),
+    "close": (
+        RestrictionFlag.CLOSED,
+        "Close the account",
+        "Marks it as closed. No payment can leave or arrive.",
+    ),
 }
-"""The flag, label and effect of each button."""
+"""The flag, label and effect of each choice."""
 HISTORY_MAX: Final = 20
 
 PAGES: Final = PageTable()
@@ -118,7 +122,7 @@ async def prepare_restriction(page_request: PageRequest) -> web.StreamResponse:
     account = page_request.path_account
     controls = await page_request.run_query(_load_account_controls, account)
     flags_to_add = flags_to_lift = control_builder.NO_FLAGS
-    if form.get("action") in ACTIONS:
+    if form.get("action") in ACTIONS and "lift" not in form:
         flags_to_add, title, effect = ACTIONS[form["action"]]
         whole_customer = form.get("scope") == "customer"
         reference = bytes(32)
@@ -150,9 +154,9 @@ async def prepare_restriction(page_request: PageRequest) -> web.StreamResponse:
         now_ms=page_request.now_ms,
         valid_for_ms=page_request.valid_for_ms,
     )
-    facts = [("Name", controls.holder.name)] if controls.holder.name else []
-    facts += [
-        ("Account", account.hex()),
+    await page_request.load_account_names([account])
+    facts: list[control_signing.Fact] = [
+        ("Account", account),
         ("Applies to", "All accounts of the customer" if whole_customer else "This account only"),
         ("Effect", effect),
     ]

@@ -27,6 +27,7 @@ from tallystick.services.books.compliance.fraud_alerts.pages import (
     can_record_disposition,
     save_user_disposition,
 )
+from tallystick.services.books.compliance.holds.reasons import load_hold_reasons
 from tallystick.services.books.payments.control_signing import fetch_reviewers
 from tallystick.services.books.payments.form import SUBMITTER
 from tallystick.services.books.payments.signed_actions import (
@@ -224,9 +225,7 @@ async def _send_decision(page_request: PageRequest, signed: Signed) -> tuple[int
 
 
 _REJECTED_STATUS: Final = 409
-_UNCONFIRMED_MESSAGE: Final = (
-    "Your decision is not confirmed yet. Reload this page before you decide again."
-)
+_UNCONFIRMED_MESSAGE: Final = "Your decision is not confirmed yet. Do not decide again."
 
 
 def _disposition_from_form(
@@ -268,6 +267,7 @@ async def _render_case(
         details.as_of,
         status,
         case=details.case,
+        hold_reasons=await load_hold_reasons(page_request, [details.case.payment]),
         decides=can_decide,
         signers=signers,
         root=root_account,
@@ -276,6 +276,7 @@ async def _render_case(
         hits=await page_request.load_payment_hits(digest),
         judges=can_record_disposition(page_request),
         fault=error_message,
+        is_unconfirmed=status == 202,
         poll=None if details.case.ended else f"/waiting/{digest.hex()}",
     )
 

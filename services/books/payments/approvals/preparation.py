@@ -14,6 +14,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import ManageQueue, Resolve
 from tallystick.services.books.payments.approvals.actions import SIGNING_RULES, ApprovalActions
+from tallystick.services.books.payments.approvals.summary import iter_main_terms, list_all_terms
 from tallystick.services.books.web.browser_signatures import build_signing_template_values
 from tallystick.services.books.web.formatting import Zone
 from tallystick.services.books.web.request_context import PageRequest
@@ -69,9 +70,12 @@ async def render_approval_if_required(
     until_ms = approval_deadline_ms(draft, terms, page_request.now_ms, request_until_ms)
     draft = structs.replace(draft, valid_until_ms=until_ms)
     description = await page_request.run_query(describe_for_viewer, draft, page_request.pages.zone)
+    description = description.with_request(request).with_reference(reference)
     return page_request.render_page(
         "approval_prepare.html",
-        description=description.with_request(request).with_reference(reference),
+        description=description,
+        main_terms=list(iter_main_terms(description)),
+        all_terms=list_all_terms(description),
         request_text=str(request or ""),
         required=required,
         may_sign_alone=may_sign_alone,

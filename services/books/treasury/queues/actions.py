@@ -103,7 +103,7 @@ async def prepare_queue_action(page_request: PageRequest) -> web.StreamResponse:
     details += [
         ("From", payment.payer.account),
         ("To", payment.payee.account),
-        ("Payment digest", payment.digest.hex()),
+        ("Payment digest", payment.digest),
     ]
     return_url = f"/queue/{payment.digest.hex()}"
     if (

@@ -1,4 +1,4 @@
-/* Progressive enhancement: draws charts from their data tables, and keeps live refreshes from interrupting the user. */
+/* Progressive enhancement: draws charts from their data tables, keeps the main buttons in view, and keeps live refreshes from interrupting the user. */
 (() => {
   "use strict";
 
@@ -104,6 +104,27 @@
     const notice = document.querySelector("#as-of .stale");
     if (notice) notice.hidden = !isStale;
   }
+
+  /* With several candidates, the user could not tell which form a docked button belongs to. */
+  function dockMainAction() {
+    const [action, other] = document.querySelectorAll(".main-action");
+    if (!action || other) return;
+    const { bottom, height } = action.getBoundingClientRect();
+    const isBelowWindow = Math.floor(bottom) > innerHeight;
+    action.style.height = isBelowWindow ? `${height}px` : "";
+    action.classList.toggle("docked", isBelowWindow);
+  }
+
+  function startPage() {
+    dockMainAction();
+    const notice = document.querySelector("[data-waiting]");
+    if (notice) import("/static/waiting.js").then(({ watch }) => watch(notice));
+  }
+
+  startPage();
+  document.addEventListener("page-replaced", startPage);
+  for (const name of ["scroll", "resize"]) addEventListener(name, dockMainAction);
+  new ResizeObserver(() => requestAnimationFrame(dockMainAction)).observe(document.body);
 
   document.addEventListener("htmx:configRequest", (event) => {
     if (isUserInteracting()) event.detail.headers["Books-Seen"] = "busy";

@@ -15,7 +15,7 @@ function replacePage(html) {
   }
   htmx.process(document.body);
   document.dispatchEvent(new Event("page-replaced"));
-  document.getElementById("main")?.focus({ preventScroll: true });
+  (document.querySelector("[autofocus]") ?? document.getElementById("main"))?.focus({ preventScroll: true });
   scrollTo(0, 0);
   document.getElementById(location.hash.slice(1))?.scrollIntoView();
 }

@@ -8,6 +8,7 @@
   const wallet = form.dataset.digests ? undefined : window.ethereum;
   const showStatus = (text) => {
     statusElement.textContent = text;
+    if (text) statusElement.scrollIntoView({ block: "nearest" }); // The button may be docked far above it.
   };
   const createElement = (tag, properties, ...children) => {
     const element = Object.assign(document.createElement(tag), properties);

@@ -13,4 +13,5 @@ OWN_FILES = {
     "pay.js",
     "queue.css",
     "unlocked_key.js",
+    "waiting.js",
 }

@@ -88,7 +88,9 @@ def read_log(bank: ApprovingBank) -> list[tuple[str, str, str]]:
 def test_named_payer_can_skip_approval_within_the_limits(bank: ApprovingBank) -> None:
     anna, bank.nodes.named_limit_minor = bank.sign_in(ANNA), 5_00
     form = {"payer": bank.root.account.hex(), "payee": bank.payee.account.hex(), "asset": "USD"}
-    assert "Continue alone" in anna.send("/pay", amount="5", **form).text
+    small = anna.send("/pay", amount="5", **form).text
+    assert "Continue alone" in small
+    assert "needs 2 signatures" not in small
     assert "Sign and pay" in anna.send("/pay", amount="5", alone="yes", **form).text
     too_large = anna.send("/pay", amount="6", alone="yes", **form).text
     assert "needs 2 signatures" in too_large
@@ -345,7 +347,7 @@ def test_unrepresentable_time_does_not_break_the_list(bank: ApprovingBank) -> No
     transfer = structs.replace(build_transfer(bank), settle_by_ms=TIME_MS_MAX)
     id_, ben = prepare(bank, transfer).document["id"], bank.sign_in(BEN)
     assert "Pay 2,500.00 USD" in ben.open("/approvals").text
-    assert "Settle by In the year 9999 or later" in ben.open(f"/approvals/{id_}").text
+    assert "Once approved, expires In the year 9999 or later" in ben.open(f"/approvals/{id_}").text
 
 
 def test_approval_waits_on_the_first_page_of_those_who_have_not_signed(bank):

@@ -265,7 +265,7 @@ def test_confirmed_sanctions_hit_has_one_seizure_per_asset(bank):
             page = officer.send(path, reference=digest.hex(), action="sign", asset=asset)
             assert bank.sign(officer, page, signer).status == 303
         assert bank.fake_ledger.balance(blocked, asset) == balance_before + amount_minor
-    assert "block no amount" in officer.open(path).text
+    assert "Nothing is left to release or seize" in officer.open(path).text
 
 
 def test_funds_stay_blocked_while_later_hit_on_same_asset_is_open(bank):

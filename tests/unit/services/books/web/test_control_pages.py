@@ -185,7 +185,7 @@ def test_seizure_spans_sessions_and_export_verifies(bank, tmp_path):
         assert bank.fake_ledger.balance(blocked) == balance_before
         assert bank.sign(officer, officer.send(path, **step), signer).status == 303
     assert bank.fake_ledger.balance(blocked) == balance_before + 120_00
-    assert "block no amount" in officer.open(path).text
+    assert "120.00 USD was seized" in officer.open(path).text
     archive = officer.download(f"{case}/export")
     (tmp_path / "case.zip").write_bytes(archive)
     files = read_export(tmp_path / "case.zip")

@@ -4,7 +4,7 @@ decision in their wallet.
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from html import unescape
 from pathlib import Path
 from typing import Any
@@ -16,6 +16,14 @@ from msgspec import json
 
 from tallystick.network.wire.transactions import Decide, Ruling
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.compliance.alerts import (
+    AlertDetails,
+    AlertSide,
+    AlertSource,
+    NewAlert,
+    raise_alerts,
+)
+from tallystick.services.database.cursor import LedgerPosition
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import OutcomeUnknown
 from tests.books.held_payment_scenario import HeldPaymentScenario, build_held_payment_scenario
@@ -132,3 +140,28 @@ def test_customer_sees_hold_and_remaining_limits(
     assert "5,000.00 USD for the next payment" in page.text
     assert "0.00 of the 24-hour limit of 20,000.00 is used" in page.text
     assert "R01" not in page.text
+
+
+def test_only_compliance_officers_see_the_figures_behind_a_hold(harness, officer, scenario) -> None:
+    held = scenario.began["waits"]
+    place = LedgerPosition(held.height, held.index)
+    alert = NewAlert(
+        AlertSource.RULE,
+        ALDER,
+        "limit",
+        "Customer limit exceeded",
+        harness.clock.ms,
+        side=AlertSide.OUTGOING,
+        position=place.position,
+        details=AlertDetails(("Sent in 24 hours: 2990.00 USD (limit: 1000.00 USD)",)),
+    )
+    foreign_alert = replace(alert, bank=BIRCH, title="Rule of Birch")
+    harness.run(harness.database.write_durably(raise_alerts, [alert, foreign_alert]))
+    insider = PageClient(harness).sign_in(harness.token("read:own compliance", ALDER))
+    supervisor = PageClient(harness).sign_in(harness.token("read:all compliance"))
+    for path in ("/compliance", f"/waiting/{held.digest.hex()}", f"/payments/{place}"):
+        lead = insider.open(path).lead
+        assert "Sent in 24 hours: 2,990.00 USD (limit: 1,000.00 USD)" in lead
+        assert foreign_alert.title not in lead
+        for outsider in (officer, supervisor):
+            assert "2,990.00" not in outsider.open(path).text

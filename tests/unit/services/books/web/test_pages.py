@@ -63,7 +63,7 @@ def test_account_page_shows_payer_and_links_rejection_reason(
         if format_place(scenario, "ROLLING_TOTAL") in link
     ]
     page = alder.open(link)
-    assert page.text.index("Next step:") < page.text.index("Technical details")
+    assert page.text.index("Next step:") < page.text.index("Details")
     assert "15,025.01 of 20,000.00 USD used in 24 hours; this payment needs 5,000.00." in page.text
 
 

@@ -108,7 +108,7 @@ def test_list_has_one_row_per_payment_with_its_customers_and_current_status(day)
         "33.33 USD Settled Atelier Roux": day.received,
         "44.44 USD Not delivered Vesna Trading": day.withheld,
         "5,555.55 USD Queued Lumen Optik": day.queued,
-        "6,666.66 USD Under review Pia Neumann": day.paused,
+        "6,666.66 USD Held for review Pia Neumann": day.paused,
     }
     for start, order in expected.items():
         rows = [row for row in read_rows(page) if order.uetr[:8] in row and " Return " not in row]
@@ -295,3 +295,14 @@ def test_only_an_officer_learns_why_an_incoming_payment_is_held_back(tmp_path):
         page = gateway.bank.sign_in(scopes="").open(order.path)
         assert read_timeline(page)[1:] == ["Settled", "Waiting for a review by the bank"]
         assert not re.search("sanction|screening|/cases/", page.html, re.IGNORECASE)
+
+
+def test_payment_leads_with_ibans_and_has_one_status_on_every_page(day):
+    page = day.staff.open(day.paused.path)
+    assert page.lead.startswith("Held for review 6,666.66 USD")
+    assert re.search(r"From Pia Neumann Alder Bank [A-Z]{2}\d\d", page.lead)
+    account = day.gateway.settlement.account.hex()
+    assert (account in page.lead, account in page.text) == (False, True)
+    officer = day.gateway.bank.sign_in()
+    case = officer.open(day.paused.path).links("/cases/")[0]
+    assert "Held for review 6,666.66 USD" in officer.open(case).text

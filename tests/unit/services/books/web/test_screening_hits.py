@@ -218,7 +218,7 @@ def test_held_payment_shows_hit_and_is_blocked_when_confirmed(bank):
     path = f"/waiting/{bank.scenario.digest(held).hex()}"
     assert "Undecided sanctions hit: Tavrik Olmusen" in bank.sign_in().open(path).text
     staff = bank.sign_in(scopes="")
-    assert "Under review." in staff.open(path).text
+    assert "Held for review." in staff.open(path).text
     assert "sanctions" not in staff.open(path).text
     assert staff.send(path, verdict="let-go", account=bank.root.account.hex()).status == 409
     customer = PageClient(bank.harness).sign_in(bank.harness.customer(payer))

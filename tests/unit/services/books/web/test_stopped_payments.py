@@ -1,5 +1,6 @@
 """No money of an outgoing payment with a sanctions hit returns to its payer unnoticed."""
 
+import math
 from os import urandom
 from types import SimpleNamespace
 
@@ -12,6 +13,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
+from tallystick.services.books.compliance.cases import progress
 from tallystick.services.compliance.restores.reopening import reopen_decisions
 from tallystick.services.compliance.screening.hits import ScreenedParty, clear_hit, confirm_hit
 from tallystick.services.compliance.screening.policy import Settings
@@ -101,13 +103,21 @@ def report_rejection(gateway, raw, screening=None):
     ].status
 
 
-def test_confirming_blocks_a_held_payments_amount_and_nothing_else(gateway):
+def test_confirming_blocks_a_held_payments_amount_and_nothing_else(gateway, monkeypatch):
     name, ledger = "Halvard Isenkrau", gateway.ledger
     fund(gateway, 10_00)
     raw = submit_hit(gateway, name, 8_00)
     gateway.bank.decide(name, "confirm_hit")
-    assert "still pending on the ledger" in gateway.close_case(name).text
+    page = gateway.close_case(name)
+    assert "still pending on the ledger. Try again in a moment" in page.text
+    assert ("data-waiting" in page.html, "waive_step" in page.html) == (True, False)
+    with monkeypatch.context() as patch:
+        patch.setattr(progress, "WAIT_MS_MAX", -math.inf)
+        page = gateway.close_case(name)
+    assert ("data-waiting" in page.html, "waive_step" in page.html) == (False, True)
     gateway.work()
+    page = gateway.bank.sign_in().open(gateway.bank.find_hit(name)[0])
+    assert ("data-waiting" in page.html, "Seize the money" in page.text) == (False, True)
     assert gateway.read_blocked_minor(raw) == 8_00
     gateway.scenario.seal(
         "!overdrawn paid",
@@ -137,7 +147,9 @@ def test_unfunded_possible_match_is_blocked_once_it_is_confirmed_and_funded(gate
     gateway.scenario.seal("!recalled", recall)
     gateway.bank.decide(name, "confirm_hit")
     gateway.work()
-    assert "The account lacks the funds" in gateway.close_case(name).text
+    page = gateway.close_case(name)
+    assert "The account lacks the funds" in page.text
+    assert ("data-waiting" in page.html, "waive_step" in page.html) == (False, True)
     fund(gateway, 20_00)
     gateway.work()
     assert gateway.read_blocked_minor(raw) == 20_00

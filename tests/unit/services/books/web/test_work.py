@@ -1,6 +1,7 @@
 """Holds and cases appear on the first page of those who can decide them, who sign as themselves."""
 
 import pytest
+from lxml import html
 
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tests.books.gateway_bank import open_gateway_bank
@@ -64,3 +65,35 @@ def test_case_is_opened_and_found_by_the_holders_name(gateway):
     user = sign_in(gateway, "Omar")
     case = user.send("/cases", account="greta holm", text="A tip.").headers["location"]
     assert user.open("/cases?account=Greta+Holm").links("/cases/") == [case]
+
+
+def test_each_role_has_its_own_tabs_and_first_page(gateway):
+    for scopes, expected_tabs in {
+        "submit compliance": "Your work, Compliance, Cases, Customers, Payments",
+        "submit": "Treasury, Approvals, Payments, Pay, Pending, Accounts, Payees",
+        "": "Treasury, Payments, Pending, Accounts",
+    }.items():
+        token = gateway.harness.token(f"read:own {scopes}", ALDER)
+        user = PageClient(gateway.harness).sign_in(token)
+        page = user.open("/")
+        tabs = html.fromstring(page.html).xpath("//*[@id='tabs']/a/text()")
+        assert ", ".join(tabs) == expected_tabs
+        assert ("Available funds" in page.text) == (tabs[0] == "Treasury")
+        assert "Available funds" in user.open("/treasury").text
+        assert page.links("/rules") == ["/rules"]
+
+
+def test_payment_form_offers_only_accounts_that_can_pay(gateway):
+    bank, user = gateway.bank, sign_in(gateway, "Tara", scopes="")
+    customer, blocked = bank.customer(), gateway.ledger.open(ALDER, tier=3)
+    gateway.seal(bank.scenario.make_restriction(bank.root, blocked, RestrictionFlag.NO_DEBITS))
+    gateway.fund(blocked, 1_00)
+
+    def read_payer_field(query=""):
+        return html.fromstring(user.open(f"/pay{query}").html).get_element_by_id("payer")
+
+    offered = set(map(bytes.fromhex, read_payer_field().value_options))
+    assert {gateway.settlement.account, bank.root.account, customer.account} <= offered
+    assert not {bank.reviewer.account, bank.scenario.attester.account, blocked.account} & offered
+    # A link must not fall back to another payer.
+    assert read_payer_field(f"?payer={blocked.account.hex()}").value == blocked.account.hex()

@@ -125,7 +125,7 @@ def test_paused_payment_looks_like_any_queued_one(gateway):
     listed = gateway.send("Pia Neumann", "Zoran Mekvist", 6_666_66)
     waiting = [[*SENT, "Queued", "a final status"]]
     gateway.bank.publish("MEKVIST, Zoran")
-    assert "Under review" in gateway.bank.sign_in().open(listed.path).text
+    assert "Held for review" in gateway.bank.sign_in().open(listed.path).text
     assert trace(gateway, plain.uetr) == trace(gateway, listed.uetr) == waiting
 
 
