@@ -52,8 +52,9 @@ class RefundGate:
         self, payments: Sequence[tuple[MessageRow, Message]], verdicts: dict[int, Verdict]
     ) -> dict[int, Verdict]:
         """Like `withhold`, but also have the refused messages screened, which get no status."""
+        verdicts = await self.withhold(payments, verdicts)
         await self.screening.report_attempts(self.payer, payments, verdicts)
-        return await self.withhold(payments, verdicts)
+        return verdicts
 
     async def withhold(
         self,
@@ -130,14 +131,26 @@ class RefundGate:
             (row, message) for row, message in payments if message and row.key in awaited_ids
         ]
         if new := [payment for payment in awaited if payment[0].key in missing.unrequested]:
-            await self.books.database.write_durably(
-                self.screening.replace_attempts, self.payer, new
-            )
+            await self.books.database.write_durably(self._add_requests, new, rejections)
         is_urgent = any(self._is_instant(*payment) for payment in payments)
         timeout_s = INSTANT_WAIT_S if is_urgent else math.inf
         await self.screening.wait_for_results(self.payer, [row for row, _ in awaited], timeout_s)
         missing = await self._find_missing_results(rejections)
         return missing.unrequested | missing.pending
+
+    def _add_requests(
+        self,
+        connection: Connection,
+        payments: Sequence[tuple[MessageRow, Message]],
+        rejections: Mapping[bytes, Verdict],
+    ) -> None:
+        """Request screening, unless the worker or a status request has just done so."""
+        withheld_rejections.lock_messages(connection, [row.number for row, _ in payments])
+        missing = payment_findings.find_missing_results(
+            connection, self.vault, self.bank, self.payer, rejections
+        )
+        new = [payment for payment in payments if payment[0].key in missing.unrequested]
+        self.screening.replace_attempts(connection, self.payer, new)
 
     async def _find_missing_results(
         self, rejections: Mapping[bytes, Verdict]

@@ -11,7 +11,7 @@ from sqlalchemy import Connection, exists, select, update
 
 from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES, State
 from tallystick.services.iso.messages.payment_status import BLOCKED
-from tallystick.services.iso.store.message_numbers import is_message
+from tallystick.services.iso.store.message_numbers import is_message, list_row_numbers
 from tallystick.services.iso.store.message_store import MessageRow, read_messages
 from tallystick.services.sql.batches import batched
 
@@ -39,6 +39,13 @@ def read_awaited_messages(connection: Connection, numbers: Sequence[int]) -> lis
 def find_blocked_numbers(connection: Connection, numbers: Sequence[int]) -> set[int]:
     """Return those of these messages whose latest status is BLCK."""
     return {row.number for row in read_messages(connection, numbers, _IS_OPEN, _HAS_BLOCK)}
+
+
+def lock_messages(connection: Connection, numbers: Sequence[int]) -> None:
+    """Lock these messages in any state, until the transaction ends."""
+    query = select(MESSAGES.c.number).order_by(MESSAGES.c.number).with_for_update()
+    for batch in batched(list_row_numbers(numbers)):
+        connection.execute(query.where(MESSAGES.c.number.in_(batch))).all()
 
 
 def suspend_message(connection: Connection, number: int) -> None:
