@@ -329,10 +329,12 @@ class BankChecks:
             message = "An incoming payment with a sanctions hit is delivered to your payment hub."
             remedy = "Set hold_back_hits = true in iso/iso.toml."
             yield (SCREEN,), error_finding("incoming", message, remedy)
-        if not self._gateway.safe_refunds:
-            message = "An RJCT can concern blocked funds, or a payment that has settled."
-            remedy = "Once your payment hub handles BLCK, set safe_refunds = true in bank.toml."
-            yield (), warning_finding("refunds", message, remedy)
+        if not self._gateway.safe_refunds:  # a warning would change the exit code of a sound bank
+            message = (
+                "An RJCT can concern blocked funds, or a payment that has settled. Recommended: "
+                "once your payment hub handles BLCK, set safe_refunds = true in bank.toml."
+            )
+            yield (), ok_finding("refunds", message)
         if self._folder.approval_file.exists():
             message = f"{self._folder.approval_file} has not been applied."
             yield (), warning_finding("set-up", message, f"Have it signed, and run: {self._setup}")
