@@ -32,6 +32,7 @@ from tallystick.services.iso.screening.screener import MessageScreening
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
+from tests.unit.network.iso20022.samples import parse_single_message, sample_document
 from tests.unit.services.books.web.held_credits import seize
 
 WAIT_MS = 100_000
@@ -205,6 +206,19 @@ def decide_refund(gateway, id_):
     gate = RefundGate(gateway.screening, gateway.harness.books, gateway.vault, ALDER, payer)
     gateway.harness.index_new_blocks()
     return gateway.run(gate.withhold([(row, None)], {1: Verdict("RJCT")}, is_repeat=True))[1].status
+
+
+def test_second_request_for_a_failed_payments_screening_keeps_its_result(gateway):
+    message, payer = parse_single_message(sample_document()), gateway.account.account
+    person = gateway.vault.get_or_create_person("name:debtor")
+    row = SimpleNamespace(number=1, key=urandom(32), people=person)
+    down = MessageScreening(gateway.database, gateway.vault, ALDER, lambda: 2**60, True)
+    gate = RefundGate(down, gateway.harness.books, gateway.vault, ALDER, payer)
+    payments, rejection = [(row, message)], Verdict("RJCT")
+    assert gateway.run(gate.withhold(payments, {1: rejection}))[1].status == "PDNG"
+    gateway.screen()
+    gateway.run(gateway.database.write(gate._add_requests, payments, {row.key: rejection}))
+    assert gateway.run(gate.withhold(payments, {1: rejection})) == {1: rejection}
 
 
 def test_expired_hold_is_refunded_only_if_it_is_validly_cleared_and_not_seized(tmp_path):
