@@ -67,6 +67,7 @@ nav:
       - guides/webhooks.md
       - guides/history-and-statements.md
       - guides/write-a-hub.md
+      - guides/java.md
       - guides/iso20022-gateway.md
       - guides/instant-payments.md
       - guides/delivery-versus-payment.md

@@ -198,7 +198,7 @@ def _ensure_installation() -> Path:
     if installation.is_dir():
         return installation
     download_folder = download_artifact(
-        folder, "org.keycloak", "keycloak-quarkus-dist", VERSION, archive=True
+        folder, "org.keycloak", "keycloak-quarkus-dist", VERSION, single_file="zip"
     )
     staging = folder / f"keycloak-{VERSION}.partly"
     shutil.rmtree(staging, ignore_errors=True)

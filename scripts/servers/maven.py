@@ -6,6 +6,7 @@ downloads are reused.
 """
 
 import hashlib
+import re
 import shutil
 from pathlib import Path
 from typing import Final
@@ -35,30 +36,45 @@ _PROJECT: Final = """\
   </dependency></dependencies>
 </project>
 """
-_ZIP_WITHOUT_DEPENDENCIES: Final = (
-    "<type>zip</type><exclusions><exclusion>"
+_WITHOUT_DEPENDENCIES: Final = (
+    "<type>{type}</type><exclusions><exclusion>"
     "<groupId>*</groupId><artifactId>*</artifactId></exclusion></exclusions>"
 )
+_TEST_DEPENDENCY: Final = r"(?s)<dependency>((?!</dependency>).)*<scope>test<.*?</dependency>"
 
 
 def download_artifact(
-    folder: Path, group: str, artifact: str, version: str, archive: bool = False
+    folder: Path, group: str, artifact: str, version: str, single_file: str = ""
 ) -> Path:
     """Download an artifact and its dependencies to a subdirectory of `folder`, and return that
     directory.
 
-    With `archive`, download only the artifact's zip file. Raises `ScriptError` on failure.
+    With `single_file`, download only the artifact's file of that type, such as `zip`. Raises
+    `ScriptError` on failure.
     """
-    target = folder / f"{artifact}-{version}"
+    extra_xml = _WITHOUT_DEPENDENCIES.format(type=single_file) if single_file else ""
+    project = _PROJECT.format(group=group, artifact=artifact, version=version, more=extra_xml)
+    return _download_once(folder / f"{artifact}-{version}", project)
+
+
+def download_dependencies(folder: Path, pom: Path) -> Path:
+    """Like `download_artifact`, for the libraries that a Maven project needs outside its tests."""
+    project = re.sub(r"(?s)<build>.*?</build>", "", pom.read_text())  # plug-ins are not locked
+    project = re.sub(_TEST_DEPENDENCY, "", project)
+    digest = hashlib.sha256(project.encode()).hexdigest()
+    return _download_once(folder / f"libraries-{digest[:12]}", project)
+
+
+def _download_once(target: Path, project: str) -> Path:
     if not target.is_dir():
-        folder.mkdir(parents=True, exist_ok=True)
-        with lock_folder(folder):
+        target.parent.mkdir(parents=True, exist_ok=True)
+        with lock_folder(target.parent):
             if not target.is_dir():
-                _download(target, group, artifact, version, archive)
+                _download(target, project)
     return target
 
 
-def _download(target: Path, group: str, artifact: str, version: str, archive: bool) -> None:
+def _download(target: Path, project: str) -> None:
     missing = [
         package
         for program, package in (("java", "openjdk-17-jre-headless"), ("mvn", "maven"))
@@ -69,16 +85,11 @@ def _download(target: Path, group: str, artifact: str, version: str, archive: bo
     staging = target.with_name(f"{target.name}.partly")
     shutil.rmtree(staging, ignore_errors=True)
     staging.mkdir(parents=True)
-    project = staging / "pom.xml"
-    extra_xml = _ZIP_WITHOUT_DEPENDENCIES if archive else ""
-    project.write_text(
-        _PROJECT.format(group=group, artifact=artifact, version=version, more=extra_xml)
-    )
-    command = ["mvn", "-q", "-B", "-f", str(project), "dependency:copy-dependencies"]
-    run_program(
-        f"Maven could not fetch {artifact} {version}", [*command, f"-DoutputDirectory={staging}"]
-    )
-    project.unlink()
+    pom = staging / "pom.xml"
+    pom.write_text(project)
+    command = ["mvn", "-q", "-B", "-f", str(pom), "dependency:copy-dependencies"]
+    run_program(f"Maven could not fetch {target.name}", [*command, f"-DoutputDirectory={staging}"])
+    pom.unlink()
     _verify_hashes(staging)
     staging.chmod(0o755)
     staging.rename(target)

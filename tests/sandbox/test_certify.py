@@ -25,6 +25,7 @@ from tallystick.deploy.sandbox.certify.proxy import FaultProxy
 from tallystick.deploy.sandbox.certify.scenarios import SCENARIOS, Certification, HubMistake
 from tallystick.hub import HubClient, build_payment
 from tallystick.hub.samples import CREDITOR, DEBTOR
+from tests.sandbox import java_builds
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples/hub.py"
 SOURCE = EXAMPLE.read_text()
@@ -128,16 +129,17 @@ def call_hub(hub, function, *arguments):
 
 
 @contextmanager
-def start_hub(url, source=SOURCE):
-    with subprocess.Popen([sys.executable, "-c", source, "run", url]) as process:
+def start_hub(url, source=SOURCE, command=None):
+    command = command or [sys.executable, "-c", source]
+    with subprocess.Popen([*command, "run", url]) as process:
         try:
             yield process
         finally:
             process.kill()
 
 
-def run_certify(sandbox, *options, answers=None):
-    with start_hub(f"https://127.0.0.1:{sandbox.own.first_port + 9}"):
+def run_certify(sandbox, *options, answers=None, command=None):
+    with start_hub(f"https://127.0.0.1:{sandbox.own.first_port + 9}", command=command):
         return CliRunner().invoke(app, ["sandbox", "certify", "--delay=0", *options], answers)
 
 
@@ -204,10 +206,18 @@ def test_hub_may_decline_recall(sandbox):
     play_scenario(sandbox, "recall", change_example("is_returned or xml is None", "True"))
 
 
-def test_command_operates_hub(sandbox):
-    command = shlex.join([sys.executable, str(EXAMPLE)])
-    result = run_certify(sandbox, "--only=payment", "--command", command)
-    assert (result.exit_code, result.stdout) == (0, "\nThe hub passed 1 of 1 scenarios.\n")
+@pytest.mark.parametrize(
+    ("build_hub", "names"),
+    [
+        pytest.param(lambda _: [sys.executable, str(EXAMPLE)], ["payment"], id="python"),
+        pytest.param(java_builds.build_hub, SCENARIOS, id="java", marks=pytest.mark.long),
+    ],
+)
+def test_command_operates_hub(sandbox, tmp_path, build_hub, names):
+    command, options = build_hub(tmp_path), (f"--only={name}" for name in names)
+    result = run_certify(sandbox, *options, "--command", shlex.join(command), command=command)
+    summary = f"\nThe hub passed {len(names)} of {len(names)} scenarios.\n"
+    assert (result.exit_code, result.stdout) == (0, summary), result.output
 
 
 def test_typed_balance_is_judged(sandbox, monkeypatch):
