@@ -44,7 +44,7 @@ from tallystick.services.database.queries.customers import (
     load_customer,
 )
 from tallystick.services.database.queries.name_lookup import parties_by_number
-from tallystick.services.database.queries.payee_names import attach_payee_names, find_payee_accounts
+from tallystick.services.database.queries.payee_names import attach_payee_names
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.store.customer_payments import (
     decrypt_customer_name,
@@ -68,6 +68,7 @@ from tallystick.services.personal_data.name_index import (
 )
 from tallystick.services.personal_data.name_spelling import derive_name_key
 from tallystick.services.personal_data.payee_directory import KIND as PAYEE_KIND
+from tallystick.services.personal_data.payee_entry import parse_payee_query
 from tallystick.services.personal_data.person_keys import NAMES
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tallystick.services.personal_data.tables import LINKS
@@ -129,10 +130,13 @@ def search_customers(
     With `in_part`, also return recently active customers whose name or account has all its words.
     """
     vault = require_present(snapshot.vault, "customers require the vault")
-    keys: list[bytes] = list(find_payee_accounts(snapshot, officer.viewer, text)) if text else []
+    keys: list[bytes] = []
     with suppress(Refused):
         keys.append(parse_account(text))
-    people = vault.search_persons(text) if text else []
+    # Thousands can share a name. `search_names` finds the rest without a query for each.
+    people = vault.search_persons(text)[:PAGE_SIZE] if text else []
+    _, *account_marks = parse_payee_query(text).identifiers
+    people += map(PersonId, vault.find_own_ids(account_marks))
     ids = [id_ for person in people for id_ in vault.get_ids_and_identifiers(person)[0]]
     keys += _iter_customer_keys(snapshot, vault, ids + search_names(vault, text))
     holdings = read_account_holdings(snapshot.connection, keys) if in_part else ()
