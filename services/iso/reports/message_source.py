@@ -112,7 +112,7 @@ class GatewayMessages:
                 people = [*people, *(id_ for group in spellings for id_ in group.values())]
         connection, since_ms, keys = snapshot.connection, now_ms - DAY_MS, [*people, b""]
         rows = connection.execute(select(CUSTOMER_LIMITS).where(CUSTOMER_LIMITS.c.person.in_(keys)))
-        limits: dict[str, list[Row[Any]]] = {}
+        limits: dict[str, list[Row[*tuple[Any, ...]]]] = {}
         for row in sorted(rows, key=lambda row: keys.index(row.person)):
             if row.asset not in limits or (holders and row.person):
                 limits.setdefault(row.asset, []).append(row)
