@@ -200,13 +200,23 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--rate", type=float, default=1.0, help="submissions a second by each hub")
     parser.add_argument("--confidential", action="store_true", help="use a confidential network")
     parser.add_argument("--faults", nargs="+", choices=FAULTS, default=FAULTS)
+    parser.add_argument(
+        "--validity",
+        type=int,
+        default=VALIDITY_S,
+        help="seconds that a transaction can be valid; a recovery must take less than half of it",
+    )
     options = parser.parse_args(arguments)
     folder = Path(tempfile.mkdtemp(prefix="tallystick-chaos-"))
     print(f"seed {options.seed}; the logs are in {folder}, and are kept on failure", flush=True)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # stop the servers
     try:
         with run_hubs(
-            folder, options.seed, options.confidential, VALIDITY_S, traffic_class=CustomerTraffic
+            folder,
+            options.seed,
+            options.confidential,
+            options.validity,
+            traffic_class=CustomerTraffic,
         ) as traffic:
             campaign = Campaign(
                 traffic,
