@@ -11,6 +11,7 @@ fixes the traffic and the faults, but not their timing. Installing the servers r
 """
 
 import argparse
+import math
 import random
 import shutil
 import signal
@@ -55,6 +56,8 @@ class Campaign:
     faults: Sequence[str] = FAULTS
     file_sizes: Sequence[int] = (520, 40, 40, 40, 40)
     """A gateway stores 500 messages in one transaction."""
+    rounds_per_fault: float = math.inf
+    """Limits the steady traffic, of which a slower machine otherwise has more to recover."""
     fault_counts: Counter[str] = field(default_factory=Counter)
     sanctions: Sanctions = field(init=False)
 
@@ -63,6 +66,7 @@ class Campaign:
 
     def run(self, minutes: float, per_s: float = 1.0) -> list[str]:
         """Inject faults for `minutes`, and return the discrepancies that remain."""
+        self.traffic.rounds_max = 0
         self.traffic.start(per_s, CUSTOMER_MIX)
         started_s, faults = time.monotonic(), list[str]()
         for file_size in cycle(self.file_sizes):
@@ -76,12 +80,14 @@ class Campaign:
             time.sleep(self.rng.uniform(1.0, 3.0))
             if fault == "gap" and self.fault_counts[fault]:
                 continue  # it lasts more than twice the validity
+            self.traffic.rounds_max += self.rounds_per_fault
             if fault in ACCIDENTS or not self.fault_counts:
                 self.sanctions.cause_late_hits()
             inject = self._lose_data if fault in ACCIDENTS else self._inject
             inject(fault, file_size, time.monotonic() - started_s)
             self.fault_counts[fault] += 1
             self.traffic.count_tasks()
+        self.traffic.rounds_max = math.inf  # in case no instant payment has met its deadline yet
         wait_until(self.traffic.has_sent_every_kind, "the hubs have stopped paying", 5 * TIMEOUT_S)
         return self.traffic.finish(self.sanctions.review_hits)
 

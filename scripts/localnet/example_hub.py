@@ -16,7 +16,6 @@ from localnet.hub_money import BookEntry, HubBooks
 from tallystick.hub import HubMessage
 
 SOURCE: Final = Path(__file__).resolve().parents[2] / "examples/hub.py"
-RESEND_PENDING_S: Final = 20
 
 _TUNING: Final = """
     PRAGMA synchronous = OFF;
@@ -32,7 +31,7 @@ class ExampleHub:
     def __init__(self, database: Path) -> None:
         self._code = ModuleType("example_hub")
         exec(compile(SOURCE.read_text(), SOURCE, "exec"), vars(self._code))  # noqa: S102
-        vars(self._code).update(transaction=self._transaction, RESEND_PENDING_S=RESEND_PENDING_S)
+        vars(self._code).update(transaction=self._transaction)
         self._lock = threading.Lock()
         self._db = sqlite3.connect(database, check_same_thread=False)
         self._db.executescript(self._code.SCHEMA + _TUNING)

@@ -11,7 +11,14 @@ from localnet.example_hub import ExampleHub, parse_messages
 from localnet.hub_audit import RETURN
 from localnet.hub_messages import Customer, Order, generate_customer
 from localnet.hub_money import LedgerMoney, audit_money
-from localnet.hub_traffic import MIX, OPENING_MINOR, HubTraffic, LedgerState, reverse_order
+from localnet.hub_traffic import (
+    MIX,
+    OPENING_MINOR,
+    HubTraffic,
+    LedgerState,
+    Submission,
+    reverse_order,
+)
 from localnet.production import ProductionNetwork
 from localnet.production_bank import ProductionBank
 from tallystick.hub import HubMessage
@@ -79,18 +86,19 @@ class CustomerTraffic(HubTraffic):
     def _send_stored_messages(self, bic: str) -> None:
         def send(message: HubMessage) -> list[HubMessage]:
             if message.type == RETURN:
-                self._record_return(reverse_order(self._payments[message.uetr]))
+                self._record_return(reverse_order(self._payments[message.uetr]), message.xml)
             body = self.hubs[bic].post(message.xml)
             return parse_messages(body) if body else []
 
         while not self._is_closed.wait(SEND_INTERVAL_S):
             self._examples[bic].send_messages(send)
 
-    def _record_return(self, order: Order) -> None:
+    def _record_return(self, order: Order, text: str) -> None:
         with self._lock:
             if order not in self.sent_s:
                 self.sent_s[order] = time.monotonic()
                 self.records.orders.append(order)
+                self._submissions.append(Submission(text, RETURN, [order], time.monotonic()))
 
     def _audit(self, ledger: LedgerState) -> list[str]:
         bics = {bank.settlement_account: bank.bic for bank in self.network.banks}

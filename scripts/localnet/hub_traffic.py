@@ -1,5 +1,6 @@
 """Steady, seeded traffic between the hubs of a production network with a redundant bank."""
 
+import math
 import random
 import sqlite3
 import sys
@@ -14,7 +15,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import partial
-from itertools import cycle
+from itertools import product
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -85,6 +86,9 @@ class HubTraffic:
         self.lost_offers: set[str] = set()
         """The UETRs of the offers that the redundant bank may have lost, and must ask about."""
         self.is_paused = False
+        self.rounds_max = math.inf
+        """How often the steady traffic may go through its kinds. It continues if this is raised."""
+        self.round_count = 0
         self._submissions: list[Submission] = []
         self._rng, self._lock = random.Random(seed), threading.RLock()
         self._is_finished, self._is_closed = threading.Event(), threading.Event()
@@ -261,18 +265,25 @@ class HubTraffic:
         return int(primary.execute_sql(_BALANCE.format(account), "books"))
 
     def _send_steadily(self, per_s: float, mix: Sequence[str], rng: random.Random) -> None:
-        for kind in cycle(rng.sample(mix, len(mix))):
-            for payer in self.hubs:
-                if self._is_finished.wait(1 / per_s / len(self.hubs)):
+        kinds, interval_s = rng.sample(mix, len(mix)), 1 / per_s / len(self.hubs)
+        while True:
+            for kind, payer in product(kinds, self.hubs):
+                if not self._wait_for_turn(interval_s):
                     return
                 count = rng.randint(2, 5) if kind == "pain.001" else 1
                 orders = [self.generate_order(payer, rng, kind) for _ in range(count)]
-                open_count = sum(not task.done() for task in [*self._tasks])
-                if self.is_paused or open_count > REQUESTS_MAX:
-                    continue
                 if kind == "early recall":
                     self._spawn(partial(self.recall, orders[0], True, rng.uniform(0.0, 0.3)))
                 self._spawn(partial(self._submit, orders, kind == "pain.001", kind != "once"))
+            self.round_count += 1
+
+    def _wait_for_turn(self, interval_s: float) -> bool:
+        """Wait until the steady traffic may submit again. Return False if it has finished."""
+        while not self._is_finished.wait(interval_s):
+            is_busy = sum(not task.done() for task in [*self._tasks]) > REQUESTS_MAX
+            if not (self.is_paused or is_busy) and self.round_count < self.rounds_max:
+                return True
+        return False
 
     def _submit(
         self, orders: Sequence[Order], is_initiation: bool, resends: bool, port: int = 0

@@ -45,6 +45,7 @@ def test_no_fault_doubles_loses_or_declines_a_payment(tmp_path, faults, file_siz
             restarts_all=False,
             faults=faults,
             file_sizes=file_sizes,
+            rounds_per_fault=1,
         )
         problems = campaign.run(minutes=0, per_s=0.15)
     print(campaign.summarize())
