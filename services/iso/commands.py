@@ -4,6 +4,7 @@ import re
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -23,6 +24,7 @@ from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.compliance.restores.reopening import read_restored_ms
 from tallystick.services.compliance.screening.requests import list_gateway_accounts
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.tables.interbank import HUB_CARDS
@@ -45,7 +47,7 @@ from tallystick.services.iso.interbank.gateway_keys import GatewayKeys, add_key_
 from tallystick.services.iso.ledger_access import build_duplicate_check
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.reports.payment_trace import PaymentTrace, load_traces
-from tallystick.services.iso.status.attempts import find_unpaid_objection
+from tallystick.services.iso.status.attempts import find_unpaid_objection, may_have_next_attempt
 from tallystick.services.iso.status.comparison import has_failed
 from tallystick.services.iso.status.lookups import Lookups
 from tallystick.services.iso.store.message_numbers import get_row_number
@@ -191,13 +193,16 @@ class GatewayAdmin:
                 is said to be unpaid although a later attempt may settle or have settled.
         """
         await self._prepare_store()
-        rows = await self.books.database.read(list_unresolved_messages, _parse_payment_ids(payment))
+        ids = _parse_payment_ids(payment)
+        rows = await self.books.database.read(list_unresolved_messages, ids)
         rows = [row for row in rows if number in (None, get_row_number(row.number))]
         if not rows:
             raise bad_field_error("no such message awaits a resolution; run `tallystick iso trace`")
         if len(rows) > 1:
             raise bad_field_error("several messages have this UETR; select one with --number")
         (row,) = rows
+        if not is_paid:
+            await self._check_lost_attempts(ids)
         has_id_failed = False
         if parse_uetr_id(row.key):  # a message without an id of its own gets no RJCT
             has_id_failed, objection = await self._check_attempts(row.key)
@@ -208,6 +213,18 @@ class GatewayAdmin:
         await self.books.database.write_durably(
             record_resolution, row, is_paid, unix_ms(), has_id_failed
         )
+
+    async def _check_lost_attempts(self, ids: Sequence[bytes]) -> None:
+        """Raise `Refused` while an attempt that a restore has lost can still reach the ledger."""
+        restored_ms = await self.books.database.read(read_restored_ms)
+        deadline_ms = restored_ms + self.books.genesis.parameters.max_validity_ms
+        if unix_ms() > deadline_ms:
+            return
+        if any(map(may_have_next_attempt, (await self._look_up_ids(ids)).values())):
+            raise bad_field_error(
+                "a later attempt from before the restore may still settle; repeat the command "
+                f"after {datetime.fromtimestamp(deadline_ms / 1_000, UTC):%FT%TZ}"
+            )
 
     async def _check_attempts(self, id_: bytes) -> tuple[bool, str]:
         """Return whether an attempt has failed, and why its payment may be paid as a later one."""

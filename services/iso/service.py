@@ -222,7 +222,7 @@ async def _assemble_gateway(
         _build_server(settings, config, source, api_parts, books.genesis, handler),
         Monitor(database, wallet, worker, intake, unix_ms),
         inquiries.ledger.rules,
-        PendingWatch(books, wallet.account, worker.wake, unix_ms),
+        PendingWatch(books, wallet.account, worker.wake, unix_ms, processor.refunds),
         await _start_message_search(config, reporter, vault, interbank),
         MessageIndexer(database, vault),
         OrderedReturns(reporter, vault, intake, worker.wake, unix_ms),

@@ -74,7 +74,7 @@ class RefundStatuses:
         """Screen another message of the same payment in place of the missing one."""
         if row := payment.duplicate or await self._find_recalled_message(payment):
             return await self._decide_refund(replace(row, key=payment.key), payment.verdict)
-        return MESSAGE_LOST if await self.gate.needs_names() else payment.verdict
+        return MESSAGE_LOST if await self.gate.needs_message(payment.key) else payment.verdict
 
     async def _find_recalled_message(self, payment: FoundPayment) -> MessageRow | None:
         """A recall also uses up the ids of a later attempt and a cover, which have no message."""

@@ -1,7 +1,8 @@
 """Wakes the worker when a held or queued payment ends, so that its final status is not delayed.
 
 The books database is only a hint. The worker reads the outcome from the nodes, and also polls for
-it (`worker.HELD_RECHECK_MS_MAX`).
+it (`worker.HELD_RECHECK_MS_MAX`). A payment with BLCK is not polled, so each start looks at every
+lifted block again.
 """
 
 from collections.abc import Callable
@@ -17,6 +18,8 @@ from tallystick.network.wire.errors import Refused
 from tallystick.services.database.cursor import last_block_position
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.tables.gateway import State
+from tallystick.services.iso.screening.ledger_blocks import find_lifted_ids
+from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.store import message_store
 from tallystick.services.sql.changes import Topic
 
@@ -34,6 +37,9 @@ class PendingWatch:
     account: bytes
     wake: Callable[[], None]
     now_ms: Callable[[], int]
+    refunds: RefundGate | None = None
+    """Set if lifting a block can change a status."""
+    _lift_position: int = 0
     _position: int | None = None
     """The ledger position up to which outcomes have been seen."""
 
@@ -42,19 +48,29 @@ class PendingWatch:
         changes = self.books.database.watch(Topic.LEDGER)
         while True:
             with suppress(OperationalError, Refused):  # the worker's own polling takes over
-                if await self.check() == ENDED_MAX:
+                if await self.check() >= ENDED_MAX:
                     changes.wake()
             await changes.wait(interval_s=INTERVAL_S)
 
     async def check(self) -> int:
-        """Make the messages of newly ended payments due, and return their count."""
-        ids, self._position = await self.books.run_query(self._read_ended_payments)
+        """Make the messages of newly ended or released payments due, and return their count."""
+        ids, self._position, lift_position = await self.books.run_query(self._read_changes)
         if ids:
             rows = await self.books.database.read(message_store.find_messages, ids)
             numbers = [row.number for row in rows.values() if row.state is not State.CHECKED]
             await self.books.database.write(message_store.reschedule, numbers, self.now_ms())
             self.wake()
+        self._lift_position = lift_position
         return len(ids)
+
+    def _read_changes(self, snapshot: ReadSnapshot) -> tuple[list[bytes], int, int]:
+        ids, position = self._read_ended_payments(snapshot)
+        if self.refunds is None:
+            return ids, position, 0
+        lifted_ids, lift_position = find_lifted_ids(
+            snapshot, self.refunds.bank, self._lift_position
+        )
+        return [*ids, *lifted_ids], position, lift_position
 
     def _read_ended_payments(self, snapshot: ReadSnapshot) -> tuple[list[bytes], int]:
         """Return the ids of the payments that have ended, and the position to continue from."""

@@ -10,7 +10,6 @@ from typing import Final, NamedTuple
 from sqlalchemy import Connection, select
 
 from tallystick.network.proofs.uetr_ids import list_attempt_ids
-from tallystick.services.compliance.cases.payment_enforcement import read_enforcement
 from tallystick.services.compliance.screening.hits import HitState, load_hits
 from tallystick.services.compliance.screening.lists import list_versions
 from tallystick.services.compliance.screening.releases import build_clearance, is_permitted
@@ -23,15 +22,13 @@ from tallystick.services.compliance.screening.requests import (
     split_request_key,
 )
 from tallystick.services.compliance.screening.signed_log import read_policy
-from tallystick.services.compliance.screening.stopped_payments import load_stopped_payments
-from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
 from tallystick.services.iso.messages.payment_status import DECLINED, Verdict
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.batches import batched
 
 _OUTGOING_HITS: Final = (
-    select(BLOCKED.c.payment, BLOCKED.c.hit, HITS.c.state, BLOCKED.c.digest)
+    select(BLOCKED.c.payment, BLOCKED.c.hit, HITS.c.state, BLOCKED.c.digest, HITS.c.decided_ms)
     .join_from(BLOCKED, HITS, HITS.c.id == BLOCKED.c.hit)
     .outerjoin(STOPPED, STOPPED.c.digest == BLOCKED.c.digest)
     .where(STOPPED.c.digest.is_(None) | (STOPPED.c.account == STOPPED.c.payer))
@@ -45,6 +42,7 @@ class PaymentHit(NamedTuple):
     id: bytes
     state: HitState
     digest: bytes
+    decided_ms: int | None
 
 
 class MissingResults(NamedTuple):
@@ -73,7 +71,7 @@ def find_missing_results(
     ]
     requests = load_requests(connection, vault, keys)
     requested = {split_request_key(request.key)[1] for request in requests if request.is_readable}
-    attempts = {id_: _list_attempts_up_to(id_) for id_ in rejections}
+    attempts = {id_: list_attempts_up_to(id_) for id_ in rejections}
     all_keys = (
         build_key(payer, attempt)
         for attempt in set[bytes]().union(*attempts.values())
@@ -88,12 +86,12 @@ def read_payment_hits(
     connection: Connection, payer: bytes, ids: Collection[bytes]
 ) -> dict[bytes, list[PaymentHit]]:
     """Return the hits of each of these payments."""
-    attempts = {id_: _list_attempts_up_to(id_) for id_ in ids}
+    attempts = {id_: list_attempts_up_to(id_) for id_ in ids}
     query = _OUTGOING_HITS.where(BLOCKED.c.payer.in_({payer, *list_gateway_accounts(connection)}))
     hits = defaultdict[bytes, list[PaymentHit]](list)
     for batch in batched(set[bytes]().union(*attempts.values())):
         for row in connection.execute(query.where(BLOCKED.c.payment.in_(batch))):
-            hits[row.payment].append(PaymentHit(row.hit, row.state, row.digest))
+            hits[row.payment].append(PaymentHit(row.hit, row.state, row.digest, row.decided_ms))
     return {id_: [hit for attempt in attempts[id_] for hit in hits[attempt]] for id_ in ids}
 
 
@@ -106,15 +104,6 @@ def find_valid_clearances(
     return {hit.id for hit in hits if is_permitted(policy, build_clearance(hit))}
 
 
-def find_seized_digests(snapshot: ReadSnapshot, digests: Collection[bytes]) -> set[bytes]:
-    """Return those of these transactions of whose blocked amount officers have seized any part."""
-    return {
-        payment.digest
-        for batch in batched(digests)
-        for payment in load_stopped_payments(snapshot.connection, STOPPED.c.digest.in_(batch))
-        if read_enforcement(snapshot, payment).seized_minor
-    }
-
-
-def _list_attempts_up_to(id_: bytes) -> list[bytes]:
+def list_attempts_up_to(id_: bytes) -> list[bytes]:
+    """Return the ids of an attempt and of those before it."""
     return [attempt for attempt in list_attempt_ids(id_) if attempt <= id_]

@@ -11,14 +11,18 @@ from typing import Final, TypeAlias
 from sqlalchemy import Connection
 
 from tallystick.network.iso20022.messages import Message
+from tallystick.network.wire.errors import Refused
 from tallystick.services.compliance.screening.lists import list_versions
 from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.iso.messages.payment_status import (
     BLOCKED,
     Verdict,
     recorded_rejection_status,
 )
 from tallystick.services.iso.screening import payment_findings
+from tallystick.services.iso.screening.ledger_blocks import PaymentBlocks, read_payment_blocks
+from tallystick.services.iso.screening.payment_findings import PaymentHit
 from tallystick.services.iso.screening.screener import MessageScreening
 from tallystick.services.iso.status.refunds import (
     Screening,
@@ -64,7 +68,7 @@ class RefundGate:
     ) -> dict[int, Verdict]:
         """Return the statuses to report in place of these.
 
-        With `is_repeat`, they were reported before, and only a known hit withholds them.
+        With `is_repeat`, they were reported before, and their names are not screened again.
         """
         payments = [payment for payment in payments if payment[0].number in verdicts]
         verdicts = verdicts | {
@@ -101,21 +105,30 @@ class RefundGate:
     async def suspend_blocked(self, rows: Sequence[MessageRow], recheck_ms: int) -> None:
         """Schedule messages that have BLCK for `recheck_ms`, unless only officers can change it."""
         keys = [row.key for row in rows]
-        findings = await self._read_findings(keys, ())
 
-        def suspend(connection: Connection) -> None:
+        def suspend(connection: Connection, findings: Mapping[bytes, Screening]) -> None:
             # This locks the rows, so a decision is either visible below or makes them due later.
             message_store.reschedule(connection, [row.number for row in rows], recheck_ms)
             hits = payment_findings.read_payment_hits(connection, self.payer, keys)
             for row in rows:
+                finding = findings[row.key]
                 is_uncleared = any(hit.state != "cleared" for hit in hits[row.key])
-                if is_uncleared or findings[row.key].is_seized:
+                if is_uncleared or finding.is_seized or finding.has_lost_hit:
                     withheld_rejections.suspend_message(connection, row.number)
 
-        await self.books.database.write(suspend)
+        await self.books.database.write(suspend, await self._read_findings(keys, ()))
+        # A lift takes no lock, so `PendingWatch` may have seen it just before the suspension.
+        findings = await self._read_findings(keys, ())
+        if released := [row.number for row in rows if not findings[row.key].awaits_officers]:
+            await self.books.database.write(message_store.reschedule, released, recheck_ms)
 
-    async def needs_names(self) -> bool:
-        """Return whether the bank screens, so that no refund is allowed without a message."""
+    async def needs_message(self, id_: bytes) -> bool:
+        """Return whether a failed payment must be resent before it can be refunded."""
+        return (
+            await self._has_lists() or (await self._read_findings([id_], ()))[id_].awaits_officers
+        )
+
+    async def _has_lists(self) -> bool:
         return bool(await self.books.database.read(list_versions, self.bank))
 
     async def _screen(
@@ -164,27 +177,47 @@ class RefundGate:
     ) -> dict[bytes, Screening]:
         read = self.books.database.read
         hits = await read(payment_findings.read_payment_hits, self.payer, ids)
-        valid_ids, seized = set[bytes](), set[bytes]()
-        if cleared := [hit for group in hits.values() for hit in group if hit.state == "cleared"]:
-            hit_ids, digests = {hit.id for hit in cleared}, {hit.digest for hit in cleared}
+        valid_ids = set[bytes]()
+        if cleared := {
+            hit.id for group in hits.values() for hit in group if hit.state == "cleared"
+        }:
             valid_ids = await read(
-                payment_findings.find_valid_clearances, self.vault, self.bank, hit_ids
+                payment_findings.find_valid_clearances, self.vault, self.bank, cleared
             )
-            seized = await self.books.run_query(payment_findings.find_seized_digests, digests)
+        blocks = await self._read_blocks(hits)
         return {
-            id_: Screening(
-                is_screened=id_ not in unscreened,
-                has_open_hit=any(
-                    hit.state != "confirmed" and hit.id not in valid_ids for hit in group
-                ),
-                has_confirmed_hit=any(hit.state == "confirmed" for hit in group),
-                is_seized=any(hit.digest in seized for hit in group),
-            )
-            for id_, group in hits.items()
+            id_: _combine_findings(hits[id_], valid_ids, blocks[id_], id_ not in unscreened)
+            for id_ in ids
         }
+
+    async def _read_blocks(
+        self, hits: Mapping[bytes, Sequence[PaymentHit]]
+    ) -> dict[bytes, PaymentBlocks]:
+        try:
+            return await self.books.run_query(read_payment_blocks, self.payer, hits)
+        except Refused:  # the books are not ready
+            may_have_blocks = any(hits.values()) or await self._has_lists()
+            return dict.fromkeys(hits, PaymentBlocks((), is_complete=not may_have_blocks))
 
     def _is_instant(self, row: MessageRow, message: Message | None) -> bool:
         return message is not None and self.screening.is_instant(row, message)
+
+
+def _combine_findings(
+    hits: Sequence[PaymentHit], cleared_ids: set[bytes], ledger: PaymentBlocks, has_result: bool
+) -> Screening:
+    """A lift releases a payment only from the hits that were confirmed before it."""
+    lifted_ms = min((block.lifted_ms for block in ledger.blocks), default=0)
+    blocked_digests = {block.digest_end for block in ledger.blocks if not block.lifted_ms}
+    return Screening(
+        is_screened=has_result and ledger.is_complete,
+        has_open_hit=any(hit.state != "confirmed" and hit.id not in cleared_ids for hit in hits),
+        has_confirmed_hit=any(
+            hit.state == "confirmed" and (hit.decided_ms or math.inf) >= lifted_ms for hit in hits
+        ),
+        is_seized=any(block.is_seized for block in ledger.blocks),
+        has_lost_hit=bool(blocked_digests - {id_suffix(hit.digest) for hit in hits}),
+    )
 
 
 def _name_originator(rejection: Verdict, refusal: PeerRefusal | None) -> Verdict:

@@ -117,3 +117,9 @@ def find_unpaid_objection(later_attempts: Iterable[Lookup], has_open_message: bo
         if not (isinstance(lookup, Unused) or has_failed(lookup)):
             return "a later attempt has settled or is pending; once it has settled, use --paid"
     return "a later attempt is being paid; wait for its outcome" if has_open_message else ""
+
+
+def may_have_next_attempt(lookup: Lookup) -> bool:
+    """Return whether an attempt may have missed its value date, so that another may follow."""
+    is_lost = isinstance(lookup, Remembered) and not lookup.is_settled
+    return is_lost or isinstance(lookup, Unavailable) or get_id_status(lookup).has_missed_date

@@ -27,18 +27,26 @@ class Screening(NamedTuple):
     """Whether its names have a result. At a bank without lists, they need none."""
     has_open_hit: bool = False
     has_confirmed_hit: bool = False
+    """One that is confirmed no longer counts once reviewers lift the payment's block."""
     is_seized: bool = False
+    has_lost_hit: bool = False
+    """Whether the ledger blocks its amount, and no hit on that transaction is on record."""
 
     @property
     def is_stopped(self) -> bool:
         """Whether no further screening can allow a refund."""
         return self.has_open_hit or self.has_confirmed_hit or self.is_seized
 
+    @property
+    def awaits_officers(self) -> bool:
+        """Whether only a decision on a hit or a block can allow a refund."""
+        return self.is_stopped or self.has_lost_hit
+
 
 def decide_refund(rejection: Verdict, screening: Screening, is_instant: bool) -> Verdict:
     """Return the status to report for a payment that has failed: RJCT, BLCK or PDNG."""
     if screening.is_screened and not screening.is_stopped:
-        return rejection
+        return Verdict(BLOCKED, rejection=rejection) if screening.has_lost_hit else rejection
     if is_instant or screening.has_confirmed_hit or screening.is_seized:
         return Verdict(BLOCKED, rejection=rejection)
     return HELD

@@ -18,6 +18,7 @@ from tallystick.services.database.tables.screening import HITS
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
+from tallystick.services.iso.screening import ledger_blocks
 from tallystick.services.iso.status.lookups import Remembered, Unavailable
 from tallystick.services.iso.status.markers import MissedDate
 from tallystick.services.iso.store.message_store import read_backlog
@@ -203,7 +204,7 @@ async def test_rejections_from_before_the_setting_are_not_repeated(net, new_gate
 
 
 async def test_duplicate_does_not_unblock_a_payment_whose_message_is_lost(
-    net, new_gateway_dir, uetr
+    net, new_gateway_dir, uetr, monkeypatch
 ):
     async with net.wallet("bank-a") as bank:
         id_ = derive_payment_id(CUSTOMER, uetr)
@@ -213,6 +214,8 @@ async def test_duplicate_does_not_unblock_a_payment_whose_message_is_lost(
         assert await hub.answers(payment_on(uetr, 0)) + await hub.screen() == ["AM05"]
         assert await hub.answers(about(uetr, STATUS)) == ["PDNG"]
         await hub.resolve(uetr, is_paid=False)
+        assert await hub.answers(about(uetr, STATUS)) == ["PDNG"]  # these books never catch up
+        monkeypatch.setattr(ledger_blocks, "read_restored_ms", lambda _connection: 0)
         assert await hub.answers(about(uetr, STATUS)) == ["RJCT AM04"]
 
 
@@ -289,5 +292,9 @@ async def test_dated_status_request_ends_although_the_missed_date_is_lost(
         replace_lookups(monkeypatch, {marker_id: Remembered(False, "")})
         assert await request_status(first) + await request_status(second) == ["RJCT TM01", "PDNG"]
         assert await hub.answers(second) == ["PDNG"]
+        await hub.database.write(reopen_decisions, hub.gateway.worker._parts.vault, unix_ms())
+        with pytest.raises(Refused, match="before the restore may still settle"):
+            await hub.resolve(uetr, is_paid=False)
+        execute_sql(hub.config.parent, "UPDATE restores SET restored_ms = 1")
         assert await hub.resolve(uetr, is_paid=False) == ["RJCT AM05"]
         assert await request_status(second) == ["RJCT TM01"]

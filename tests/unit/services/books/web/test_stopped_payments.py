@@ -22,11 +22,14 @@ from tallystick.services.compliance.screening.requests import (
     add_requests,
     outgoing_request_key,
 )
+from tallystick.services.database.tables.screening import BLOCKED
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.screening.administration import read_bank_status
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.late_screening import screen_ordered_payments
 from tallystick.services.iso.messages.payment_status import Verdict
+from tallystick.services.iso.payment.pending_watch import PendingWatch
+from tallystick.services.iso.screening.ledger_blocks import find_lifted_ids
 from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.screening.screener import MessageScreening
 from tests.books.dialects import DATABASES
@@ -245,6 +248,62 @@ def test_expired_hold_is_refunded_only_if_it_is_validly_cleared_and_not_seized(t
         keys = {officer: LocalSigner.generate().key for officer in ("olga", "omar")}
         gateway.run(write(update_log, gateway.vault, ALDER, Settings(four_eyes=True), keys, ""))
         assert list_statuses(clear_hit) == ["BLCK", "PDNG"]
+
+
+@pytest.mark.parametrize("database", DATABASES)
+def test_ledgers_block_outlives_its_hit_and_lifting_it_releases_one_payment(
+    request, tmp_path, database
+):
+    url = "" if database == "sqlite" else request.getfixturevalue("server").create_database()
+    with open_receiving_bank(tmp_path, url) as gateway:
+        names, write = (
+            ("Halvard Isenkrau", "Brisca Nolvaren", "Ysmay Corbelane"),
+            gateway.database.write,
+        )
+        fund(gateway, 3 * AMOUNT_MINOR)
+        seized, licensed, blocked = payments = [
+            submit_hit(gateway, name, AMOUNT_MINOR) for name in names
+        ]
+        ids = [decode_canonical(raw).id for raw in payments]
+        hit_ids = [gateway.bank.find_hit(name)[1]["id"] for name in names]
+
+        def list_statuses():
+            return [decide_refund(gateway, id_) for id_ in ids]
+
+        def confirm_hits():
+            for hit_id in hit_ids:
+                gateway.run(write(confirm_hit, ALDER, hit_id, gateway.ledger.now_ms))
+            gateway.ledger.now_ms += 1_000
+
+        def lift_block(raw):
+            fields = {
+                "reference": gateway.scenario.digest(raw),
+                "lift": int(RestrictionFlag.BLOCK_AMOUNT),
+            }
+            lift = gateway.scenario.make_restriction(
+                gateway.bank.root, gateway.account, 0, **fields
+            )
+            gateway.scenario.seal("lifted", lift)
+
+        pass_deadline(gateway)
+        confirm_hits()
+        seize(gateway, gateway.account, seized)
+        lift_block(licensed)
+        assert list_statuses() == ["BLCK", "RJCT", "BLCK"]
+        confirm_hits()
+        assert list_statuses() == ["BLCK"] * 3
+        gateway.run(write(lambda connection: connection.execute(BLOCKED.delete()).rowcount))
+        assert list_statuses() == ["BLCK", "RJCT", "BLCK"]
+        books, gate = gateway.harness.books, SimpleNamespace(bank=ALDER)
+        assert gateway.run(books.run_query(find_lifted_ids, ALDER, 0))[0] == {ids[1]}
+        watch = PendingWatch(books, gateway.account.account, lambda: None, lambda: 0, gate)
+        assert [gateway.run(watch.check()) for _ in range(2)] == [1, 0]
+        lift_block(blocked)
+        assert (list_statuses(), gateway.run(watch.check())) == (["BLCK", "RJCT", "RJCT"], 1)
+        gateway.run(write(reopen_decisions, gateway.vault, gateway.ledger.now_ms + WAIT_MS))
+        assert list_statuses() == ["BLCK", "PDNG", "PDNG"]  # the books are behind the restore
+        pass_deadline(gateway)
+        assert list_statuses() == ["BLCK", "RJCT", "RJCT"]
 
 
 def test_case_says_that_a_declined_payment_was_blocked_only_in_part(gateway):
