@@ -66,6 +66,7 @@ def _list_retention_records(
 
 def _erase_screening_data(connection: Connection, subject: DataSubject) -> int:
     is_subject = HITS.c.person.in_(subject.ids)
+    _unlink_cleared_hits(connection, is_subject)
     connection.execute(
         delete(BLOCKED).where(BLOCKED.c.hit.in_(select(HITS.c.id).where(is_subject)))
     )
@@ -74,6 +75,16 @@ def _erase_screening_data(connection: Connection, subject: DataSubject) -> int:
     keys = find_linked_records(connection, screening_requests.KIND, subject.ids)
     screening_requests.erase_requests(connection, keys)
     return count + len(keys)
+
+
+def _unlink_cleared_hits(connection: Connection, is_erased: ColumnElement[bool]) -> None:
+    """Keep an outgoing payment from counting as cleared because its other hit is erased."""
+    query = select(BLOCKED.c.digest).join(HITS, HITS.c.id == BLOCKED.c.hit)
+    query = query.join(STOPPED, STOPPED.c.digest == BLOCKED.c.digest)
+    query = query.where(is_erased, HITS.c.state != "cleared", STOPPED.c.account == STOPPED.c.payer)
+    is_cleared = BLOCKED.c.hit.in_(select(HITS.c.id).filter_by(state="cleared"))
+    for digests in batched(connection.scalars(query).all()):
+        connection.execute(delete(BLOCKED).where(BLOCKED.c.digest.in_(digests), is_cleared))
 
 
 def _reassign_hits(connection: Connection, vault: Vault, separation: Separation) -> None:

@@ -5,6 +5,7 @@ from os import urandom
 from types import SimpleNamespace
 
 import pytest
+from sqlalchemy import select
 
 from tallystick import LocalSigner
 from tallystick.common.errors import OperationalError
@@ -17,12 +18,13 @@ from tallystick.services.books.compliance.cases import progress
 from tallystick.services.compliance.restores.reopening import reopen_decisions
 from tallystick.services.compliance.screening.hits import ScreenedParty, clear_hit, confirm_hit
 from tallystick.services.compliance.screening.policy import Settings
+from tallystick.services.compliance.screening.records import _erase_screening_data
 from tallystick.services.compliance.screening.requests import (
     ScreeningRequest,
     add_requests,
     outgoing_request_key,
 )
-from tallystick.services.database.tables.screening import BLOCKED
+from tallystick.services.database.tables.screening import BLOCKED, HITS
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.screening.administration import read_bank_status
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
@@ -250,6 +252,16 @@ def test_expired_hold_is_refunded_only_if_it_is_validly_cleared_and_not_seized(t
         assert list_statuses(clear_hit) == ["BLCK", "PDNG"]
 
 
+def erase_hit_beside_a_cleared_one(connection, erased_id, cleared_id):
+    links = connection.execute(select(BLOCKED).filter_by(hit=bytes.fromhex(erased_id))).all()
+    connection.execute(
+        BLOCKED.insert(), [row._asdict() | {"hit": bytes.fromhex(cleared_id)} for row in links]
+    )
+    clear_hit(connection, ALDER, cleared_id, 1)
+    person = connection.scalar(select(HITS.c.person).filter_by(id=bytes.fromhex(erased_id)))
+    _erase_screening_data(connection, SimpleNamespace(ids=[person]))
+
+
 @pytest.mark.parametrize("database", DATABASES)
 def test_ledgers_block_outlives_its_hit_and_lifting_it_releases_one_payment(
     request, tmp_path, database
@@ -291,6 +303,8 @@ def test_ledgers_block_outlives_its_hit_and_lifting_it_releases_one_payment(
         lift_block(licensed)
         assert list_statuses() == ["BLCK", "RJCT", "BLCK"]
         confirm_hits()
+        assert list_statuses() == ["BLCK"] * 3
+        gateway.run(write(erase_hit_beside_a_cleared_one, hit_ids[2], hit_ids[0]))
         assert list_statuses() == ["BLCK"] * 3
         gateway.run(write(lambda connection: connection.execute(BLOCKED.delete()).rowcount))
         assert list_statuses() == ["BLCK", "RJCT", "BLCK"]
