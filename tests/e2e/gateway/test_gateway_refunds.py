@@ -9,6 +9,7 @@ import pytest
 from sqlalchemy import select
 
 from tallystick.common.clock import unix_ms
+from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.uetr_ids import derive_attempt_id, derive_payment_id
 from tallystick.network.wire.errors import Refused
 from tallystick.services.compliance.restores.reopening import reopen_decisions
@@ -21,6 +22,7 @@ from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.screening import ledger_blocks
 from tallystick.services.iso.status.lookups import Remembered, Unavailable
 from tallystick.services.iso.status.markers import MissedDate
+from tallystick.services.iso.store import store_setup
 from tallystick.services.iso.store.message_store import read_backlog
 from tallystick.services.iso.store.store_ownership import owner
 from tests.e2e.gateway.gateway_calendar import (
@@ -298,3 +300,10 @@ async def test_dated_status_request_ends_although_the_missed_date_is_lost(
         execute_sql(hub.config.parent, "UPDATE restores SET restored_ms = 1")
         assert await hub.resolve(uetr, is_paid=False) == ["RJCT AM05"]
         assert await request_status(second) == ["RJCT TM01"]
+
+
+async def test_gateway_does_not_start_beside_an_earlier_release(new_gateway_dir, monkeypatch):
+    monkeypatch.setattr(store_setup, "is_earlier_release_connected", lambda *_: True)
+    with pytest.raises(OperationalError, match="safe_refunds: an earlier release"):
+        async with run_gateway(new_gateway_dir(), safe_refunds=True):
+            pass
