@@ -23,6 +23,7 @@ import plyvel
 
 from tallystick.common.atomic_files import sync_folder
 from tallystick.common.errors import OperationalError
+from tallystick.node.storage import row_scans
 from tallystick.node.storage.bloom_filter import FILTER_BYTES, TableKeyFilter
 from tallystick.node.storage.folder_lock import FolderLock
 from tallystick.node.storage.page_files import PageFiles
@@ -157,19 +158,17 @@ class LevelStore(StagingStore):
         this call are not included.
         """
         staged = self._overlay.get_by_prefix(prefix)
-        pairs = self._db.iterator(prefix=prefix, verify_checksums=True, fill_cache=False)
+        pairs = row_scans.scan_prefix(self._db, prefix)
         return merge_staged_rows(self._iter_checked_rows(pairs, prefix), staged)
 
     def scan_after(self, key: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the durable pairs after `key` in ascending order, ignoring staged writes."""
-        pairs = self._db.iterator(
-            start=key, include_start=False, verify_checksums=True, fill_cache=False
-        )
+        pairs = row_scans.scan_after(self._db, key)
         return self._iter_checked_rows(pairs, key)
 
     def scan_before(self, key: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the durable pairs before `key` in descending order, ignoring staged writes."""
-        pairs = self._db.iterator(stop=key, reverse=True, verify_checksums=True, fill_cache=False)
+        pairs = row_scans.scan_before(self._db, key)
         return self._iter_checked_rows(pairs, key)
 
     def write(self, batches: Sequence[Pairs]) -> None:
@@ -226,7 +225,7 @@ class LevelStore(StagingStore):
         """Verify the checksum of every pair and return the number of pairs. Raises
         `OperationalError` at the first corrupt one.
         """
-        pairs = self._db.iterator(verify_checksums=True, fill_cache=False)
+        pairs = row_scans.scan_prefix(self._db, b"")
         return sum(1 for _ in self._iter_checked_rows(pairs, b""))
 
     def export(
@@ -245,10 +244,7 @@ class LevelStore(StagingStore):
             for table in sorted(tables):
                 with self._export_lock:
                     self._check_open()
-                    pairs = self._iter_checked_rows(
-                        snapshot.iterator(prefix=table, verify_checksums=True, fill_cache=False),
-                        table,
-                    )
+                    pairs = self._iter_checked_rows(row_scans.scan_prefix(snapshot, table), table)
                 while chunk := self._read_chunk(pairs, chunk_bytes):
                     yield chunk
         finally:

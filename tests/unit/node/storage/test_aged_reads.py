@@ -11,7 +11,7 @@ from localnet.aged_ledger import generate_hashes
 from tallystick.common.errors import OperationalError
 from tallystick.node.core.ledger import schema
 from tallystick.node.maintenance.store_factory import create_scratch_store
-from tallystick.node.storage import seek_reader
+from tallystick.node.storage import row_scans, seek_reader
 from tallystick.node.storage.leveldb import LevelStore
 
 KEYS = [schema.TAKEN + payment_id for payment_id in generate_hashes(1_000)]
@@ -24,7 +24,7 @@ def database(monkeypatch):
 
     def open_recorded_database(*args, **options):
         real_database = open_database(*args, **options)
-        for name in ("get", "iterator", "raw_iterator", "write_batch", "close"):
+        for name in ("get", "raw_iterator", "write_batch", "close"):
             getattr(recorder, name).side_effect = getattr(real_database, name)
         return recorder
 
@@ -73,10 +73,29 @@ def test_damaged_id_is_never_reported_as_unused(tmp_path, select):
         store.get(key)
 
 
-def test_encrypted_store_scans_only_the_requested_heights(tmp_path, database):
+@pytest.mark.parametrize("later_rows", [{}, {b"w1": bytes(8_192), b"w2": b""}])
+def test_scan_reports_damage_in_its_last_rows(tmp_path, later_rows):
+    with closing(LevelStore(tmp_path)) as store:
+        store.write([{key: key for key in KEYS}, later_rows])
+    LevelStore(tmp_path).close()  # moves the rows into a table file
+    (table,) = tmp_path.glob("ledger/*.ldb")
+    table.write_bytes(table.read_bytes().replace(max(KEYS), min(KEYS)))
+    with closing(LevelStore(tmp_path, filtered_table=schema.TAKEN)) as store:
+        for scan_rows in (
+            store.load_filter_keys,
+            store.verify,
+            lambda: list(store.scan(schema.TAKEN)),
+            lambda: list(store.export([schema.TAKEN], 4_096)),
+        ):
+            with pytest.raises(OperationalError, match="damaged after key"):
+                scan_rows()
+
+
+def test_encrypted_store_scans_only_the_requested_heights(tmp_path, monkeypatch):
+    monkeypatch.setattr(row_scans, "scan_prefix", Mock(wraps=row_scans.scan_prefix))
     keys = [schema.height_key(schema.LINK, height) for height in range(600)]
     prefix = keys[256][:-1]
     with closing(create_scratch_store(tmp_path)) as store:
         store.write([dict.fromkeys(keys, b"hash")])
         assert [key for key, _ in store.scan(prefix)] == keys[256:512]
-    assert database.iterator.call_args.kwargs["prefix"] == prefix
+    assert row_scans.scan_prefix.call_args.args[1] == prefix
