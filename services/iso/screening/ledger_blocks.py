@@ -19,6 +19,7 @@ from tallystick.services.compliance.restores.reopening import read_restored_ms
 from tallystick.services.compliance.screening.requests import list_gateway_accounts
 from tallystick.services.compliance.screening.stopped_payments import load_stopped_payments
 from tallystick.services.database.cursor import decode_position, last_block_position
+from tallystick.services.database.queries.gaps import list_blocking_gaps
 from tallystick.services.database.queries.periods import get_block_time_ms
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.ledger import id_suffix
@@ -65,6 +66,7 @@ def read_payment_blocks(
     overflow_suffix = id_suffix(OVERFLOW_REFERENCE)
     versions = _read_versions(snapshot, accounts, {overflow_suffix}.union(*suffixes.values()))
     restored_ms = read_restored_ms(snapshot.connection)
+    has_gap = any(list_blocking_gaps(snapshot, account) for account in accounts)
     overflow = versions.get(overflow_suffix, [])
     results = {}
     for id_ in hits:
@@ -74,7 +76,8 @@ def read_payment_blocks(
             AmountBlock(end.digest_end, False) for end in ends if _is_in_overflow(end, overflow)
         ]
         is_pending = any(end.status in INTERIM_STATUSES for end in ends)
-        is_behind = is_pending or snapshot.as_of.time_ms < restored_ms
+        may_be_in_gap = has_gap and {end.id for end in ends} != {*list_attempts_up_to(id_)}
+        is_behind = is_pending or may_be_in_gap or snapshot.as_of.time_ms < restored_ms
         results[id_] = PaymentBlocks(blocks, not (restored_ms and is_behind))
     return results
 

@@ -31,6 +31,7 @@ from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.late_screening import screen_ordered_payments
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.payment.pending_watch import PendingWatch
+from tallystick.services.iso.screening import ledger_blocks
 from tallystick.services.iso.screening.ledger_blocks import find_lifted_ids
 from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.screening.screener import MessageScreening
@@ -264,7 +265,7 @@ def erase_hit_beside_a_cleared_one(connection, erased_id, cleared_id):
 
 @pytest.mark.parametrize("database", DATABASES)
 def test_ledgers_block_outlives_its_hit_and_lifting_it_releases_one_payment(
-    request, tmp_path, database
+    request, tmp_path, monkeypatch, database
 ):
     url = "" if database == "sqlite" else request.getfixturevalue("server").create_database()
     with open_receiving_bank(tmp_path, url) as gateway:
@@ -317,7 +318,10 @@ def test_ledgers_block_outlives_its_hit_and_lifting_it_releases_one_payment(
         gateway.run(write(reopen_decisions, gateway.vault, gateway.ledger.now_ms + WAIT_MS))
         assert list_statuses() == ["BLCK", "PDNG", "PDNG"]  # the books are behind the restore
         pass_deadline(gateway)
-        assert list_statuses() == ["BLCK", "RJCT", "RJCT"]
+        ids.append(urandom(32))  # the books have no outcome for it
+        assert list_statuses() == ["BLCK", "RJCT", "RJCT", "RJCT"]
+        monkeypatch.setattr(ledger_blocks, "list_blocking_gaps", lambda *_: ["gap"])
+        assert list_statuses() == ["BLCK", "RJCT", "RJCT", "PDNG"]
 
 
 def test_case_says_that_a_declined_payment_was_blocked_only_in_part(gateway):
