@@ -1,7 +1,7 @@
 """Records which of a bank's customers hold each account, as its payee directory states.
 
 A holding has two periods. Pages and exports use the dates that the bank has stated. Controls use
-only the time during which the directory listed it, which no import can backdate.
+the time during which the directory listed it, which no import can backdate.
 
 Rows hold random ids, so lookups decrypt nothing and do not depend on the search secret.
 """
@@ -83,9 +83,9 @@ class Holding(NamedTuple):
         return self.is_stated and first_ms <= time_ms <= last_ms
 
     def was_current(self, first_ms: int, last_ms: int = END_MS) -> bool:
-        """Return whether the directory listed the holding as current at any time in a period."""
+        """Return whether the holding was listed in a period, and had not ended before it."""
         is_listed = self.added_ms <= last_ms and first_ms <= (self.withdrawn_ms or END_MS)
-        return is_listed and self.until_ms is None
+        return is_listed and first_ms <= (self.until_ms or END_MS)
 
 
 class HoldingGraph:
@@ -123,12 +123,12 @@ class HoldingGraph:
     def find_first_holder(self, bank: int, account: bytes, since_ms: int) -> bytes | None:
         """Return an account's first listed holder since a time, unless it was a joint account."""
         starts = [
-            (max(row.added_ms, since_ms), row.customer)
+            ((max(row.added_ms, since_ms), max(row.from_ms or 0, since_ms)), row.customer)
             for row in self.by_account.get(account, ())
             if row.bank == bank and row.was_current(since_ms)
         ]
-        first_ms = min((start_ms for start_ms, _ in starts), default=0)
-        holders = {customer for start_ms, customer in starts if start_ms == first_ms}
+        first = min((start for start, _ in starts), default=None)
+        holders = {customer for start, customer in starts if start == first}
         return holders.pop() if len(holders) == 1 else None
 
 

@@ -117,7 +117,8 @@ def split_into_batches(lines: Sequence[PayeeLine]) -> list[list[PayeeLine]]:
         return [list(lines)]
     groups: dict[str, list[PayeeLine]] = defaultdict(list)
     for line in lines:
-        key = line.texts["iban"] or line.texts["number"] or line.texts["name"]
+        fallback = "account" if line.texts.get("customer_number") else "name"
+        key = line.texts["iban"] or line.texts["number"] or line.texts[fallback]
         groups[re.sub(r"^IBAN|\W", "", key.upper())].append(line)
     batches: list[list[PayeeLine]] = [[]]
     for group in groups.values():

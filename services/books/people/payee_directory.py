@@ -6,6 +6,7 @@ in the `personal_data` package. The API and web handlers check the scopes that a
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Final
@@ -18,6 +19,7 @@ from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.compliance.cases.freezes import extend_freezes
 from tallystick.services.compliance.screening.hits import RESCREEN_MESSAGES
 from tallystick.services.database.queries.bank_accounts import get_settlement_accounts
 from tallystick.services.database.queries.name_lookup import load_parties_by_account
@@ -242,18 +244,19 @@ async def add_payees(
         has_customers = any(payee.customer_number for payee in new_payees)
         if has_customers:
             _begin_customer_import(connection, bank)
-        result = payees.add_payees(
-            connection,
-            vault,
-            bank,
-            new_payees,
-            accounts.pooled,
-            author,
-            now_ms,
-            replace=replace,
-            check=check,
-            additional=additional,
-        )
+        with extend_freezes(connection, vault, bank) if has_customers else nullcontext():
+            result = payees.add_payees(
+                connection,
+                vault,
+                bank,
+                new_payees,
+                accounts.pooled,
+                author,
+                now_ms,
+                replace=replace,
+                check=check,
+                additional=additional,
+            )
         if has_customers and result.added and not check:
             _record_customer_import(connection, vault, viewer, result, now_ms)
         return result

@@ -244,8 +244,13 @@ class _Accounts:
         return ids.union(row.account for row in self._others)
 
     def _names_joint_holder(self, record: Record, name: str) -> bool:
+        """A former holder may be a predecessor, unless the person's own first day is known."""
         is_holder = self._is_numbered and _derive_key(name) in self._other_holders_names
-        return is_holder and self.is_joint(record)
+        if not (is_holder and self.is_joint(record)):
+            return False
+        rows = [row for row in self.holdings if row.from_ms is not None]
+        rows += [row for row in self._others if row.is_current]
+        return any(self._is_covered(rows, id_, record) for id_, _ in self.list_parties(record))
 
     def _is_held(self, id_: bytes, record: Record) -> bool:
         """Return whether the holding dates allow a record to be the person's."""

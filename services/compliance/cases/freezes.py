@@ -1,6 +1,7 @@
 """Finds the accounts that a confirmed hit freezes, and whether they are frozen."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
@@ -11,7 +12,12 @@ from tallystick.contracts.aml.profile import STOPS_DEBITS
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.compliance.restrictions import list_active_restrictions
 from tallystick.services.compliance.screening.freeze_scope import list_covered_ledger_accounts
-from tallystick.services.compliance.screening.hits import FROZEN_CUSTOMER, Hit, load_hits
+from tallystick.services.compliance.screening.hits import (
+    ANY_ACCOUNT,
+    Hit,
+    list_uncleared_hits,
+    load_hits,
+)
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.database.queries.filters import LIMIT_MAX
 from tallystick.services.database.queries.name_lookup import load_parties_by_account
@@ -50,8 +56,7 @@ def list_accounts_to_freeze(
     entries = payee_directory.find_entries(snapshot.connection, vault, bank, marks)
     accounts = {bytes(entry.payee.account) for group in entries.values() for entry in group}
     accounts.update(filter(None, [hit.party.account]))
-    if hit.party.role == FROZEN_CUSTOMER:
-        accounts |= list_covered_ledger_accounts(snapshot.connection, vault, bank, hit)
+    accounts |= list_covered_ledger_accounts(snapshot.connection, vault, bank, hit)
     parties = load_parties_by_account(snapshot, accounts - list_pooled_accounts(snapshot, bank))
     return sorted(account for account, party in parties.items() if party.participant == bank)
 
@@ -84,6 +89,29 @@ def list_due_freezes(connection: Connection, vault: Vault, bank: int) -> list[Hi
     return load_hits(connection, vault, bank, ids) if ids else []
 
 
+@contextmanager
+def extend_freezes(connection: Connection, vault: Vault, bank: int) -> Iterator[None]:
+    """Make the freezes due to which the enclosed change of the directory adds a ledger account."""
+    scopes = [
+        (hit, list_covered_ledger_accounts(connection, vault, bank, hit))
+        for hit in list_uncleared_hits(connection, vault, bank, {ANY_ACCOUNT})
+    ]
+    yield
+    for hit, covered in scopes:
+        _repeat_widened_freeze(connection, vault, bank, hit, covered)
+
+
+def _repeat_widened_freeze(
+    connection: Connection, vault: Vault, bank: int, hit: Hit, covered: set[bytes]
+) -> None:
+    """Make a freeze due again if it now covers more ledger accounts than these."""
+    if list_covered_ledger_accounts(connection, vault, bank, hit) - covered:
+        # Updating a due hit locks it, so that an attempt in progress ends after this transaction.
+        statement = update(HITS).filter_by(id=hit.id).values(freeze_state="due")
+        is_ordered = HITS.c.freeze_state.in_(("due", "done"))
+        change_rows(connection, Topic.RECORDS, statement.where(is_ordered))
+
+
 class FreezeAttempt(NamedTuple):
     """One submission of the transactions that apply or lift a hit's freeze."""
 
@@ -108,10 +136,18 @@ def begin_freeze(
     return FreezeAttempt(hit, until_ms, earlier_ms if earlier_ms >= ledger_ms else 0)
 
 
-def end_freeze(connection: Connection, attempt: FreezeAttempt, refusal: str | None) -> None:
+def end_freeze(
+    connection: Connection,
+    vault: Vault,
+    bank: int,
+    attempt: FreezeAttempt,
+    covered: set[bytes],
+    refusal: str | None,
+) -> None:
     """Record the outcome of the latest attempt. `refusal` is the ledger's reason code, if any.
 
-    The hit stays due if its decision has changed, or if an earlier attempt may still undo this one.
+    The hit stays due if its decision has changed, if an earlier attempt may still undo this one,
+    or if an import has added to the ledger accounts that it `covered` before the attempt.
     """
     hit, until_ms, earlier_ms = attempt
     statement = update(HITS).filter_by(id=hit.id, freeze_until_ms=until_ms)
@@ -124,6 +160,7 @@ def end_freeze(connection: Connection, attempt: FreezeAttempt, refusal: str | No
     # With its own value restored, the earlier attempt would count as the latest again.
     statement = statement.values(freeze_until_ms=earlier_ms + 1 if earlier_ms else None)
     change_rows(connection, Topic.RECORDS, statement)
+    _repeat_widened_freeze(connection, vault, bank, hit, covered)
 
 
 @lru_cache(maxsize=16)

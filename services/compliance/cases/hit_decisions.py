@@ -12,6 +12,7 @@ from tallystick.services.compliance.cases import freezes
 from tallystick.services.compliance.cases.store import CaseKey, EventKind, NewEvent
 from tallystick.services.compliance.cases.views import CaseOutcome
 from tallystick.services.compliance.screening.hits import (
+    FROZEN_CUSTOMER,
     Hit,
     clear_hit,
     confirm_hit,
@@ -63,7 +64,10 @@ def decide_hit(
     if not should_freeze and hit.freeze_state == "done":
         raise bad_field_error("The accounts are already frozen. Lift that on their controls page.")
     # Confirming a customer again repeats a completed freeze, for example for a newer account.
-    may_freeze_again = hit.freeze_state == "done" and hit.party.role == "customer"
+    may_freeze_again = hit.freeze_state == "done" and hit.party.role in (
+        "customer",
+        FROZEN_CUSTOMER,
+    )
     target_states = ("due", "done") if should_freeze else ("declined",)
     is_repeated = hit.state == "confirmed" and hit.freeze_state in target_states
     if is_repeated and not (may_freeze_again or hit.first_approver):

@@ -2,7 +2,7 @@
 
 A freeze of a customer covers every account that the directory has listed for them at any time since
 it began. A freeze of an account is also one of its first listed holder, unless it was a joint
-account. Both depend only on when the directory changed, so an import can only widen a freeze.
+account. A later import changes neither, so it can only widen a freeze.
 """
 
 from collections.abc import Collection, Mapping
@@ -10,7 +10,7 @@ from typing import Final
 
 from sqlalchemy import Connection, select
 
-from tallystick.services.compliance.screening.hits import ANY_ACCOUNT, Hit
+from tallystick.services.compliance.screening.hits import ANY_ACCOUNT, FROZEN_CUSTOMER, Hit
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.personal_data.account_links import LinkedIds
 from tallystick.services.personal_data.holdings import HoldingGraph
@@ -55,7 +55,9 @@ def find_freeze_subjects(
 def list_covered_ledger_accounts(
     connection: Connection, vault: Vault, bank: int, freeze: Hit
 ) -> set[bytes]:
-    """Return the ledger accounts of the customer whom a freeze covers."""
+    """Return the ledger accounts of the customer whom a freeze covers. Other hits have none."""
+    if freeze.party.role != FROZEN_CUSTOMER:
+        return set()
     own_ids = vault.find_linked_ids([freeze.person])[freeze.person]
     graph = HoldingGraph(connection, own_ids, [freeze.person])
     spellings: LinkedIds = dict.fromkeys(own_ids, own_ids)
@@ -76,7 +78,8 @@ def _list_covered(
         return {person, *graph.list_accounts(person, since_ms)}
     # Each spelling counts separately, or an import could make the account look joint.
     holders = {
-        graph.find_first_holder(bank, account, since_ms)
+        graph.find_first_holder(bank, account, time_ms)
+        for time_ms in (since_ms, frozen_ms)
         for account in graph.by_account
         if person in spellings.get(account, ())
     }

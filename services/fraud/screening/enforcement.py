@@ -35,6 +35,7 @@ from tallystick.services.compliance.cases.pending_payments import (
     load_pending_payments,
 )
 from tallystick.services.compliance.restrictions import find_customer
+from tallystick.services.compliance.screening.freeze_scope import list_covered_ledger_accounts
 from tallystick.services.compliance.screening.hits import Hit, HitState, load_hits
 from tallystick.services.compliance.screening.lists import list_versions
 from tallystick.services.compliance.screening.requests import (
@@ -83,6 +84,7 @@ class _Freeze(NamedTuple):
     hit: Hit
     holders: list[tuple[AccountId, bool]]
     """Each account, and whether it is linked to a customer."""
+    covered: set[bytes]
     ledger_ms: int
 
 
@@ -309,7 +311,8 @@ class HitEnforcement:
     async def _update_freezes(self, bank: int) -> bool:
         """Submit all freezes that are due to be placed or lifted, and record the results."""
         reasons: list[RejectReason | None] = []
-        for hit, holders, ledger_ms in await self._books.run_query(self._read_due_freezes, bank):
+        due = await self._books.run_query(self._read_due_freezes, bank)
+        for hit, holders, covered, ledger_ms in due:
             flags = int(freezes.FREEZE_FLAGS)
             should_freeze = hit.freeze_state == "due"
             set_flags = flags if should_freeze else 0
@@ -343,7 +346,8 @@ class HitEnforcement:
                 for reason in results
                 if reason is not None and reason is not RejectReason.NO_RESTRICTION
             )
-            await write(freezes.end_freeze, attempt, next(refusals, None))
+            refusal = next(refusals, None)
+            await write(freezes.end_freeze, self._vault, bank, attempt, covered, refusal)
             reasons += results
         require_accepted(reasons, harmless=(RejectReason.NO_RESTRICTION,))
         return False
@@ -357,6 +361,7 @@ class HitEnforcement:
                     (AccountId(account), find_customer(snapshot, viewer, account) is not None)
                     for account in freezes.list_accounts_to_freeze(snapshot, self._vault, bank, hit)
                 ],
+                list_covered_ledger_accounts(snapshot.connection, self._vault, bank, hit),
                 snapshot.as_of.time_ms,
             )
             for hit in freezes.list_due_freezes(snapshot.connection, self._vault, bank)

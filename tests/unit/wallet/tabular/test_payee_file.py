@@ -220,3 +220,6 @@ def test_batches_keep_the_holders_of_an_account_together():
     first, *others = split_into_batches([*lines, joint])
     assert (first[:2], len(first)) == ([lines[0], joint], BATCH_ROWS)
     assert sum(map(len, others)) == PAYEES_MAX + 1 - BATCH_ROWS
+    texts = {"iban": "", "number": "", "account": ACCOUNT_A}
+    ada, bo = (PayeeLine(0, texts | {"name": name, "customer_number": name}) for name in "AB")
+    assert split_into_batches([ada, *lines, bo])[0][:2] == [ada, bo]

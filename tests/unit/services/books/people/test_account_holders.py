@@ -25,8 +25,16 @@ from tallystick.services.books.people.person_scope import (
     NameChoiceRequired,
     find_people,
 )
-from tallystick.services.compliance.cases.customer_freezes import find_frozen_payments
-from tallystick.services.compliance.cases.freezes import list_accounts_to_freeze
+from tallystick.services.compliance.cases.customer_freezes import (
+    find_frozen_payments,
+    freeze_customer,
+)
+from tallystick.services.compliance.cases.freezes import (
+    begin_freeze,
+    end_freeze,
+    list_accounts_to_freeze,
+    list_due_freezes,
+)
 from tallystick.services.compliance.screening.hits import FROZEN_CUSTOMER, list_uncleared_hits
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
 from tallystick.services.iso.messages.customer_limits import CustomerLimit
@@ -195,6 +203,71 @@ def test_freeze_reaches_ledger_accounts_but_never_the_pooled_one(staff, bank):
     for payer in (account, bank.settlement.account):
         payment = PaymentToScreen(b"", ALDER, payer, bytes(32), (), "USD", 1)
         assert staff.names_frozen_party(payment) == (payer == account)
+
+
+def test_freeze_covers_an_account_on_its_holders_last_day(staff):
+    kept, closing_today = new_ibans(2)
+    staff.import_rows(holder("Wim", kept), holder("Wim", closing_today, held_until=staff.day()))
+    staff.freeze("K-Wim")
+    assert staff.is_frozen(closing_today)
+
+
+def test_account_freeze_follows_its_holder_at_the_time_and_not_a_successor(staff):
+    reused, predecessors, successors = ibans = new_ibans(3)
+    staff.pay("Anyone", reused)
+    staff.freeze(reused)
+    staff.import_rows(
+        holder("Xia", reused, held_until=staff.day()),
+        holder("Xia", predecessors),
+        holder("Yan", reused, held_from=staff.day(1)),
+        holder("Yan", successors),
+    )
+    assert [*filter(staff.is_frozen, ibans)] == [reused, predecessors]
+
+
+def test_account_freeze_just_after_a_correction_covers_the_right_holder(staff, bank):
+    corrected, second = new_ibans(2)
+    staff.import_rows(holder("Mistaken", corrected))
+    staff.import_rows(holder("Sami", corrected), holder("Sami", second), replace=True)
+    person = bank.vault.find_person(f"iban:{corrected}")
+    order = {"name": "", "author": "olga", "reason": "Order.", "now_ms": bank.ledger.now_ms + 1}
+    staff.run(bank.database.write_durably(freeze_customer, bank.vault, ALDER, person, **order))
+    assert staff.is_frozen(second)
+
+
+def test_ledger_account_that_is_imported_after_a_freeze_makes_it_due(staff, bank):
+    account = bank.ledger.open(ALDER).account
+    staff.run(bank.catch_up())
+    staff.import_rows(holder("Zoe", *new_ibans(1)))
+    staff.freeze("K-Zoe")
+
+    def list_due():
+        hits = staff.run(bank.database.read(list_due_freezes, bank.vault, ALDER))
+        return [hit for hit in hits if hit.party.name == "Zoe"]
+
+    def apply_freeze(*accounts):
+        (hit,) = list_due()
+        attempt = staff.run(bank.database.write(begin_freeze, hit, 0, bank.ledger.now_ms))
+        staff.run(bank.database.write(end_freeze, bank.vault, ALDER, attempt, {*accounts}, None))
+
+    apply_freeze()
+    assert not list_due()
+    staff.import_rows(holder("Zoe", "", account=account.hex()))
+    assert list_due()
+    apply_freeze()  # as read before the import
+    assert list_due()
+    apply_freeze(account)
+    staff.import_rows(holder("Zoe", *new_ibans(1)))
+    assert not list_due()
+
+
+def test_export_of_a_holder_without_a_first_day_asks_about_the_former_one(staff):
+    (iban,) = new_ibans(1)
+    staff.pay("Quirin", iban, 321)
+    staff.import_rows(holder("Quirin", iban, held_until=staff.day()), holder("Rita", iban))
+    with pytest.raises(NameChoiceRequired):
+        staff.load("Rita")
+    assert list_amounts(staff.load("Rita", "Rita")) == []
 
 
 def test_daily_limit_is_shared_and_no_import_resets_or_raises_it(staff, bank):
