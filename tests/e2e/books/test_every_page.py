@@ -129,6 +129,7 @@ def supervise(site: Site) -> None:
         user.open("/search?q=birch", "search")
         user.sees("Birch & Sons <Bank>")
         user.open("/payments", "payments")
+        user.tab.get_by_text("Filter", exact=True).click()  # `open` has unfolded it
         expect(user.tab.locator(".payments tbody tr").first).to_be_in_viewport()
         user.open("/accounts", "accounts")
         for path in ("/rules/file", "/payments/file", "/accounts/file"):
