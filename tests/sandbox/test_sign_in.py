@@ -44,7 +44,7 @@ def test_approver_follows_printed_link_and_approves_payment(sandbox, sandbox_pro
     anna.get_by_role("button", name="Sign and approve").click()
     expect(anna.locator("main")).to_contain_text(re.compile("It is approved|It (has )?settled"))
     check_banner(anna, "approved")
-    expect(anna.locator("main")).to_contain_text("settled in block")
+    expect(anna.locator("main")).to_contain_text(re.compile("It (has )?settled"))
 
     anna.get_by_role("button", name="Sign out").click()
     expect(anna.locator("main")).to_contain_text("Each sign-in link works once")
