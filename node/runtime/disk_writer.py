@@ -97,7 +97,10 @@ class BatchWriter(Protocol):
     def enqueue(self, batch: DiskBatch) -> None: ...
 
     def expedite(self) -> None:
-        """Start writing the batches that were delayed because nothing waited for them."""
+        """Start writing the batches that were delayed because nothing waited for them.
+
+        Any thread may call this, because it is a side effect of reading.
+        """
         ...
 
     async def stop(self) -> None:
@@ -136,6 +139,8 @@ class DiskWriter:
         """What the event loop has not passed to the thread yet, in order."""
         self._flush_timer: asyncio.TimerHandle | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._loop_thread: threading.Thread | None = None
+        self._has_failed = False
         self._stopped: asyncio.Event | None = None
         self._on_written: Callable[[GroupCommit], None] = lambda commit: None
         self._on_error: Callable[[Exception], None] = lambda error: None
@@ -144,6 +149,7 @@ class DiskWriter:
         self, on_written: Callable[[GroupCommit], None], on_error: Callable[[Exception], None]
     ) -> None:
         self._loop = asyncio.get_running_loop()
+        self._loop_thread = threading.current_thread()
         self._stopped = asyncio.Event()
         self._on_written, self._on_error = on_written, on_error
         self._thread.start()
@@ -164,8 +170,12 @@ class DiskWriter:
             self._flush_timer = loop.call_later(DEFER_SECONDS, self._flush_to_thread)
 
     def expedite(self) -> None:
-        if self._flush_timer is not None:
+        if self._flush_timer is None or self._loop is None:
+            return
+        if threading.current_thread() is self._loop_thread:
             self._flush_to_thread()
+        else:  # two threads that flush at once would repeat or lose a batch
+            _call_on_loop(self._loop, self._flush_to_thread)
 
     def _flush_to_thread(self) -> None:
         if self._flush_timer is not None:
@@ -195,7 +205,7 @@ class DiskWriter:
                 _call_on_loop(loop, self._on_durable, commit)
             self._sync_guard()
         except Exception as error:  # noqa: BLE001  # after any failure, no later write is durable
-            _call_on_loop(loop, self._on_error, error)
+            _call_on_loop(loop, self._report_failure, error)
         finally:
             stopped = require_present(self._stopped, "the disk writer was never started")
             _call_on_loop(loop, stopped.set)
@@ -268,9 +278,19 @@ class DiskWriter:
         """Drop the in-memory copies of batches that are now on disk, then notify the caller that
         they are durable. Runs on the event loop.
         """
-        for token in commit.tokens:
-            self._store.release(self._marks.pop(token))
-        self._on_written(commit)
+        if self._has_failed:
+            return
+        try:
+            for token in commit.tokens:
+                self._store.release(self._marks.pop(token))
+            self._on_written(commit)
+        except Exception as error:  # noqa: BLE001  # the event loop would only log it
+            self._report_failure(error)
+
+    def _report_failure(self, error: Exception) -> None:
+        if not self._has_failed:
+            self._has_failed = True
+            self._on_error(error)
 
 
 def _call_on_loop(

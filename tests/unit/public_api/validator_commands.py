@@ -34,4 +34,8 @@ def read_epochs(network: RunningNetwork, *names: str) -> set[int]:
 
 
 def wait_for_epoch(network: RunningNetwork, epoch: int, *names: str) -> None:
-    wait_until(lambda: read_epochs(network, *names) == {epoch}, f"{names} are not in epoch {epoch}")
+    def describe_nodes() -> str:
+        statuses = {name: network.node(name).driver.status() for name in names}
+        return f"not all nodes are in epoch {epoch}: {statuses}"
+
+    wait_until(lambda: read_epochs(network, *names) == {epoch}, describe_nodes)

@@ -7,6 +7,7 @@ import threading
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from queue import SimpleQueue
 
 import pytest
 
@@ -144,6 +145,55 @@ async def test_deferred_batch_is_flushed_when_overdue_or_large_or_read(
     await asyncio.wait_for(listener.changed.wait(), TIMEOUT_S)
     assert listener.tokens == [1]
     await writer.stop()
+
+
+async def test_read_from_another_thread_during_flush_repeats_no_batch(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    class PreemptedQueue(SimpleQueue):
+        """Lets the event loop flush a second batch while another thread is inside `put`."""
+
+        def put(self, batch: DiskBatch | None) -> None:
+            super().put(batch)
+            if batch is None:
+                return
+            queued_tokens.append(batch.token)
+            if threading.current_thread() is not loop_thread:
+                loop.call_soon_threadsafe(preempted.set)
+                resumed.wait(TIMEOUT_S)
+
+    loop, loop_thread = asyncio.get_running_loop(), threading.current_thread()
+    preempted, resumed, queued_tokens = asyncio.Event(), threading.Event(), []
+    monkeypatch.setattr(disk_writer, "DEFER_SECONDS", 3_600)
+    monkeypatch.setattr(disk_writer, "SimpleQueue", PreemptedQueue)
+    listener, writer = WriteListener(), DiskWriter(MemoryStore(), None)
+    writer.start(listener.on_written, listener.on_error)
+    writer.enqueue(DiskBatch(1, {b"checkpoint": b"1"}, awaited=False))
+
+    read = loop.run_in_executor(None, writer.expedite)
+    read.add_done_callback(lambda _: preempted.set())
+    await preempted.wait()
+    assert queued_tokens == [1]
+    writer.enqueue(DiskBatch(2, {b"vote": b"2"}))
+    await writer.stop()
+    resumed.set()
+    await read
+
+    assert queued_tokens == listener.tokens == [1, 2]
+
+
+async def test_failure_after_write_is_reported_once_and_ends_completions() -> None:
+    class BrokenStore(MemoryStore):
+        def release(self, mark: int) -> None:
+            if not listener.errors:
+                raise OperationalError("cannot release")
+
+    listener, writer = WriteListener(), DiskWriter(BrokenStore(), None)
+    writer.start(listener.on_written, listener.on_error)
+    for token in range(BATCHES_PER_WRITE_MAX + 1):
+        writer.enqueue(DiskBatch(token, {}))
+    await writer.stop()
+    assert ([str(error) for error in listener.errors], listener.tokens) == (["cannot release"], [])
 
 
 async def test_health_reports_duration_of_running_write(tmp_path: Path) -> None:
