@@ -4,8 +4,7 @@ import sqlalchemy as sa
 from alembic import op
 
 revision = "account_holders"
-down_revision = "customer_pages"
-depends_on = "payees"
+down_revision = ("customer_pages", "payees")
 
 _NUMBER = sa.BigInteger().with_variant(sa.Integer, "sqlite")
 
