@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from tallystick.contracts.protocol_levels import NEWEST
+from tallystick.node.core.status import NodeStatus
 from tallystick.testing import RunningNetwork, running_network
 
 
@@ -18,3 +19,12 @@ def run_network(folder: Path, *, level: int = NEWEST, **options: Any) -> Iterato
     with running_network(folder, **options) as network:
         network.raise_level(level)
         yield network
+
+
+def read_status(network: RunningNetwork, name: str) -> NodeStatus:
+    """Read a node's status on its own thread, where no step can change the node meanwhile."""
+
+    async def read() -> NodeStatus:
+        return network.node(name).driver.status()
+
+    return network._run_coroutine(read())

@@ -40,7 +40,7 @@ from tallystick.services.sql.leases import LEASES, create_lease_table
 from tallystick.testing import RunningNetwork
 from tests.books.ledgers import make_test_genesis
 from tests.books.postgres import server
-from tests.networks import run_network
+from tests.networks import read_status, run_network
 
 __all__ = ["server"]
 
@@ -112,7 +112,7 @@ async def test_repeatedly_killed_follower_loses_nothing(
     database, rng = SqliteDatabase(tmp_path / "books.sqlite"), random.Random(7)
     await database.write(initialize_books, network.file.genesis)
     await asyncio.to_thread(network.fund, network.account("bank-a"), "1000.00")
-    funded_height = network.node("bank-a").driver.status().height
+    funded_height = read_status(network, "bank-a").height
     stop = asyncio.Event()
     pay_task = asyncio.create_task(pay_until_stopped(network, stop))
     for _ in range(KILL_COUNT):

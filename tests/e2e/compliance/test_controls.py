@@ -25,7 +25,7 @@ from tallystick.wallet.errors import Denied, NotSent
 from tallystick.wallet.history.limit_replay import call_books
 from tests.e2e.commands import add_staff_profile
 from tests.e2e.wallets import connect_new_customer, rejection_reason
-from tests.networks import run_network
+from tests.networks import read_status, run_network
 from tests.virtual_clock import LIFETIME_S, VirtualClock
 
 GUIDE = Path(__file__).resolve().parents[3] / "docs/guides/aml-controls.md"
@@ -220,8 +220,9 @@ def hourly_net(
 
 def advance_ledger_time(net: RunningNetwork, clock: VirtualClock, time_ms: int) -> None:
     clock.advance_to(time_ms)
-    driver = net.node("bank-a").driver
-    wait_until(lambda: driver.status().block_time_ms > time_ms, "the ledger's time stands still")
+    wait_until(
+        lambda: read_status(net, "bank-a").block_time_ms > time_ms, "the ledger's time stands still"
+    )
 
 
 def round_up_to_hour(time_ms: int) -> int:

@@ -13,7 +13,7 @@ from tallystick.node.runtime.leadership import Leadership
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Settled
-from tests.networks import run_network
+from tests.networks import read_status, run_network
 
 PAYMENTS = 10
 """The number of payments settled before the stop, and again after it."""
@@ -33,7 +33,7 @@ def wait_for_leader(network: RunningNetwork) -> str:
     """Wait until all validators agree on a leader, and return its name."""
 
     def find_leader() -> str | None:
-        statuses = {name: network.node(name).driver.status() for name in network.running}
+        statuses = {name: read_status(network, name) for name in network.running}
         leaders = {(status.view, status.leader) for status in statuses.values()}
         leader_names = [name for name, status in statuses.items() if status.node == status.leader]
         if (

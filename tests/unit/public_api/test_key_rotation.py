@@ -23,7 +23,7 @@ from tallystick.node.node_keys import locate_token_key
 from tallystick.node.storage.key_files import read_storage_key_id
 from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.reads.node_reader import Reader
-from tests.networks import run_network
+from tests.networks import read_status, run_network
 from tests.unit.public_api.validator_commands import (
     PARAMETERS,
     get_config,
@@ -102,7 +102,7 @@ def test_interrupted_rotation_survives_restart_and_resumes(
     assert "vote.key.next" in list_staged_files(network, name)
     network.stop_node(name)
     network.start_node(name)
-    epoch = network.node(name).driver.status().epoch
+    epoch = read_status(network, name).epoch
 
     exit_code, result = rotate(network, name)
 
@@ -112,7 +112,7 @@ def test_interrupted_rotation_survives_restart_and_resumes(
     wait_for_epoch(network, epoch, *network.running)
     network.stop_node("bank-d")
     try:
-        reader, height = network.node(name).driver.reader, network.node(name).driver.status().height
+        reader, height = network.node(name).driver.reader, read_status(network, name).height
         wait_until(lambda: reader.checkpoint(None)[0].checkpoint.statement.height > height, "none")
         assert verify_checkpoint(reader.checkpoint(None)[0], network.file.genesis).ok
     finally:

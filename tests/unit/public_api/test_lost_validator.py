@@ -20,6 +20,7 @@ from tallystick.server.auth.tokens import TokenVerifier
 from tallystick.services.books.app.embedded import start_books
 from tallystick.testing import free_base_port
 from tallystick.wallet.transport.endpoints import Silent
+from tests.networks import read_status
 
 pytestmark = pytest.mark.allow_lag
 
@@ -176,4 +177,4 @@ def test_bank_pays_through_fallback_and_replaces_its_validator_alone(
         network.stop_node("d")  # so the spare's vote is needed
         network.issue(wallet, "spare")
         assert wallet.balance().amounts["USD"] == 3
-        assert network.node("a").driver.status().epoch == 1
+        assert read_status(network, "a").epoch == 1

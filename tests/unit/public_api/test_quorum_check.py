@@ -13,18 +13,18 @@ from tallystick.network.handshake import Role, get_role
 from tallystick.node.config import load_config
 from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.governance import quorum_check
+from tests.networks import read_status
 
 
 def wait_for_connections(network: RunningNetwork) -> None:
     """Wait until the validators of banks A and C are connected to exactly the running ones."""
     running_ids = {network.node(name).config.id for name in network.running}
     ids = {node_id for node_id in running_ids if get_role(node_id) is Role.MEMBER}
-    nodes = network.node("bank-a"), network.node("bank-c")
 
-    def list_connected(node) -> set[int]:
-        return {node.config.id, *node.driver.status().peers_up}
+    def list_connected(name: str) -> set[int]:
+        return {network.node(name).config.id, *read_status(network, name).peers_up}
 
-    wait_until(lambda: all(list_connected(node) == ids for node in nodes))
+    wait_until(lambda: all(list_connected(name) == ids for name in ("bank-a", "bank-c")))
 
 
 def test_change_is_refused_until_new_set_has_quorum(
@@ -66,7 +66,7 @@ def test_change_is_refused_until_new_set_has_quorum(
     try:
         network.start()
         network.raise_to_latest_level()
-        wait_until(lambda: len(network.node("bank-b").driver.status().peers_up) == 3)
+        wait_until(lambda: len(read_status(network, "bank-b").peers_up) == 3)
         assert "501 cannot sign" in read_refusal(*activate, "11" * 32, code="KEY_NOT_HELD")
         network.stop_node("bank-d")
         network.fund(network.account("bank-a"), "1.00")

@@ -10,6 +10,7 @@ from localnet.waiting import wait_until
 from tallystick.__main__ import app
 from tallystick.network.wire.genesis import Parameters
 from tallystick.testing import RunningNetwork
+from tests.networks import read_status
 
 PARAMETERS = Parameters(idle_block_ms=300, checkpoint_ms=500)
 
@@ -30,12 +31,12 @@ def rotate(network: RunningNetwork, name: str, *args: object, bank: str = "") ->
 
 
 def read_epochs(network: RunningNetwork, *names: str) -> set[int]:
-    return {network._nodes[name].driver.status().epoch for name in names}
+    return {read_status(network, name).epoch for name in names}
 
 
 def wait_for_epoch(network: RunningNetwork, epoch: int, *names: str) -> None:
     def describe_nodes() -> str:
-        statuses = {name: network.node(name).driver.status() for name in names}
+        statuses = {name: read_status(network, name) for name in names}
         return f"not all nodes are in epoch {epoch}: {statuses}"
 
     wait_until(lambda: read_epochs(network, *names) == {epoch}, describe_nodes)
