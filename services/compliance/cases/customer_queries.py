@@ -232,6 +232,7 @@ def load_customer_file(
     hits, cases = _load_hits_and_cases(snapshot, officer, customer)
     settled = [entry for entry in entries if entry.status == Status.SETTLED]
     freezes = read_freezes(snapshot, officer.bank)
+    held_accounts = list_held_accounts(snapshot, customer, freezes)
     return CustomerFile(
         named=named,
         customer=customer,
@@ -251,19 +252,25 @@ def load_customer_file(
         hits=hits,
         cases=cases,
         freeze=_read_freeze(snapshot, customer, freezes),
-        held_accounts=list_held_accounts(snapshot, customer, freezes),
-        other_names=_list_other_names(snapshot, named, customer),
+        held_accounts=held_accounts,
+        other_names=_list_other_names(snapshot, named, customer, held_accounts),
         namesakes=_list_namesakes(snapshot, named, customer),
         as_of=snapshot.as_of,
     )
 
 
 def _list_other_names(
-    snapshot: ReadSnapshot, named: NamedCustomer, customer: BankCustomer
+    snapshot: ReadSnapshot,
+    named: NamedCustomer,
+    customer: BankCustomer,
+    held_accounts: Sequence[HeldAccount],
 ) -> dict[str, NameSource]:
+    """Return the customer's former and claimed names. A joint holder's name is neither."""
     listed = [(entry.name, NameSource.DIRECTORY) for entry in customer.entries if customer.id]
     claims = list_claimed_names(snapshot, customer)
     seen, names = {"", derive_name_key(named.name)}, dict[str, NameSource]()
+    for held in held_accounts:
+        seen.update(map(derive_name_key, held.joint_holders.values()))
     for name, source in listed + [(claim.name, source) for claim, source in claims.items()]:
         if (key := derive_name_key(name)) not in seen:
             seen.add(key)
