@@ -100,9 +100,16 @@ def find_people(connection: Connection, vault: Vault, text: str) -> list[PersonI
         ids, marks = vault.get_ids_and_identifiers(person)
         holders = {row.customer for row in read_account_holdings(connection, ids) if row.is_stated}
         if holders.isdisjoint(matches):
-            is_other_name = name_identifier(text) in marks
-            people.update([person] if is_other_name or not holders else holders)
+            is_by_name = name_identifier(text) in marks
+            meant = _select_by_name(vault, holders, text) if is_by_name else holders
+            people.update(meant or [person])
     return sorted(map(PersonId, people))
+
+
+def _select_by_name(vault: Vault, ids: Iterable[bytes], name: str) -> set[bytes]:
+    """Return the ids that have had this name, in any spelling."""
+    key, names_by_id = derive_name_key(name), read_identifiers(vault, ids, NAMES)
+    return {id_ for id_, names in names_by_id.items() if key in map(_derive_key, names)}
 
 
 def read_person_scope(

@@ -270,6 +270,16 @@ def test_export_of_a_holder_without_a_first_day_asks_about_the_former_one(staff)
     assert list_amounts(staff.load("Rita", "Rita")) == []
 
 
+def test_export_by_a_messages_spelling_covers_the_whole_customer(staff):
+    first, second = new_ibans(2)
+    staff.import_rows(holder("Jörg Bär", first), holder("Jörg Bär", second))
+    staff.pay("Jörg Bär", first, 1)
+    staff.pay("Baer, Joerg", second, 2)
+    assert list_amounts(staff.load("Baer, Joerg")) == [1, 2]
+    staff.pay("Lodger", second, 3)
+    assert list_amounts(staff.load("Lodger", "Lodger")) == [3]
+
+
 def test_daily_limit_is_shared_and_no_import_resets_or_raises_it(staff, bank):
     first, second, joint, partners, wealthy = new_ibans(5)
     bank.set_limits(
@@ -340,6 +350,7 @@ def test_joint_payments_stay_until_the_last_holder_is_erased(staff, bank):
     shop = "Shop", *new_ibans(1)
     for name, iban, amount in (("Kai", own, 1), ("Kai", joint, 2), ("Lea", joint, 3)):
         staff.pay(name, iban, amount, shop)
+    assert "Also named" not in staff.read_page("K-Kai")
     data = staff.load("Kai")
     assert list_amounts(data) == [1, 2, 3]
     assert {record.fields["name"] for record in data.records["payees"]} == {"Kai"}
