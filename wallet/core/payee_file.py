@@ -148,7 +148,8 @@ def _check_name_encoding(file: PayeeFile) -> PayeeFile:
             )
             error = file.make_error(line, "name", message)
             return replace(file, lines=(), errors=(error, *file.errors))
-    examples = [repr(name) for name in names_by_line.values() if not name.isascii()][:3]
+    distinct_names = dict.fromkeys(names_by_line.values())
+    examples = [repr(name) for name in distinct_names if not name.isascii()][:3]
     if not examples:
         return file
     warning = (

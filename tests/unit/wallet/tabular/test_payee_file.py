@@ -151,6 +151,12 @@ def test_windows_1252_is_assumed_with_warning(name):
     assert repr(name) in warning
 
 
+def test_encoding_warning_names_a_holder_of_several_accounts_once():
+    text = f"name,account\nSören,{'ab' * 20}\nSören,{'cd' * 20}\n"
+    (warning,) = parse_payees(text.encode("cp1252")).warnings
+    assert warning.count("Sören") == 1
+
+
 def test_unicode_file_ignores_encoding_option():
     assert parse_payees(make_payee_file("Dvořák")).warnings == ()
     assert parse_names(make_payee_file("Dvořák"), "windows-1251") == ["Dvořák", "Acme"]
