@@ -169,6 +169,7 @@ def test_approver_finds_a_large_payment_on_the_first_page(production, sit_down):
     expect(ben.tab.locator("#tabs [href='/approvals']")).to_contain_text("waiting for you")
     ben.open("Pay 10,250.00 EUR")
     ben.sees(order.creditor.name, "approval")
+    ben.sees("may already have the message")
     ben.sign(unlocks=True)
     assert bank.hub.wait_for_status(order) == Status("ACSC")
 

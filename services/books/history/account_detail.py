@@ -23,6 +23,7 @@ from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.services.database.queries.account_history import history
 from tallystick.services.database.queries.active_limits import list_asset_codes
+from tallystick.services.database.queries.current_payments import find_paused_payments
 from tallystick.services.database.queries.name_lookup import (
     parties_by_number,
     require_readable_account,
@@ -87,6 +88,7 @@ async def show_history_page(page_request: PageRequest) -> web.StreamResponse:
         "history.html",
         page.as_of,
         page=page,
+        paused=await page_request.run_query(find_paused_payments, page.lines),
         filters=filters,
         account=account,
         path=path,

@@ -19,17 +19,21 @@ from tallystick.network.wire.transactions import Attest, ManageQueue, Resolve, R
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 from tallystick.services.books.payments.form import SUBMITTER
-from tallystick.services.books.payments.signed_actions import can_submit_transactions
+from tallystick.services.books.payments.signed_actions import (
+    EXPIRED_MESSAGE,
+    can_submit_transactions,
+)
 from tallystick.services.books.web.browser_signatures import (
     build_signing_template_values,
     decode_signed_transaction,
+    is_refusal,
     read_submit_form,
 )
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
 from tallystick.services.database.queries.bank_accounts import derive_root_account
 from tallystick.services.database.queries.payee_names import find_own_accounts
-from tallystick.wallet.core.outcomes import Rejected, Settled
+from tallystick.wallet.core.outcomes import Expired, Rejected, Settled
 from tallystick.wallet.errors import WalletError
 
 Control: TypeAlias = Restrict | Attest | Seize | ManageQueue | Resolve
@@ -131,6 +135,8 @@ async def submit_signed_control(page_request: PageRequest) -> web.StreamResponse
             signed_control, page_request.identity.token
         )
     except WalletError as error:
+        if is_refusal(error, form):
+            return _render_failure_page(page_request, "Not accepted", error.message, back_url)
         return _render_unconfirmed_page(page_request, error.message, back_url)
     if isinstance(outcome, Rejected) and outcome.reason is RejectReason.SECOND_APPROVAL_NEEDED:
         return page_request.render_page(
@@ -142,17 +148,22 @@ async def submit_signed_control(page_request: PageRequest) -> web.StreamResponse
             back=back_url,
         )
     if isinstance(outcome, Rejected):
-        return page_request.render_page(
-            "control_sign.html",
-            status=409,
-            heading="Rejected by the ledger",
-            fault=outcome.reason.sentence,
-            back=back_url,
-        )
+        reason = outcome.reason.sentence
+        return _render_failure_page(page_request, "Rejected by the ledger", reason, back_url)
+    if isinstance(outcome, Expired):
+        return _render_failure_page(page_request, "Expired", EXPIRED_MESSAGE, back_url)
     if not isinstance(outcome, Settled):
         return _render_unconfirmed_page(page_request, f"{outcome}.", back_url)
     location = f"{back_url}?{MIN_HEIGHT}={outcome.receipt.outcome.height}"
     return redirect(location)
+
+
+def _render_failure_page(
+    page_request: PageRequest, title: str, reason: str, back_url: str
+) -> web.Response:
+    return page_request.render_page(
+        "control_sign.html", status=409, heading=title, fault=reason, back=back_url
+    )
 
 
 def _render_unconfirmed_page(page_request: PageRequest, reason: str, back_url: str) -> web.Response:

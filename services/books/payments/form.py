@@ -47,6 +47,7 @@ from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import (
     build_signing_template_values,
     decode_signed_transaction,
+    is_refusal,
     read_submit_form,
 )
 from tallystick.services.books.web.page_table import PageTable
@@ -54,9 +55,7 @@ from tallystick.services.books.web.request_context import PageRequest, redirect
 from tallystick.services.database.cursor import LedgerPosition, parse_position
 from tallystick.services.database.queries.account_lookup import list_accounts, load_accounts
 from tallystick.services.database.queries.active_limits import list_asset_codes
-from tallystick.services.database.queries.bank_accounts import (
-    get_settlement_accounts,
-)
+from tallystick.services.database.queries.bank_accounts import get_settlement_accounts
 from tallystick.services.database.queries.name_lookup import require_readable_account
 from tallystick.services.database.queries.payments import find_payment_by_key, get_payment
 from tallystick.services.database.read_snapshot import ReadSnapshot
@@ -69,7 +68,7 @@ from tallystick.wallet.core.payee_credential import PayeeCredential
 from tallystick.wallet.core.payment_request import PaymentRequest, PaymentRequest2
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import Terms
-from tallystick.wallet.errors import OutcomeUnknown, WalletError
+from tallystick.wallet.errors import WalletError
 from tallystick.wallet.submission.attached_credential import attach_payee_credential
 
 PAYER_OPTIONS_MAX: Final = 50
@@ -281,8 +280,7 @@ async def submit_payment(page_request: PageRequest) -> web.StreamResponse:
             submitter = page_request.request.app[SUBMITTER]
             outcome = await submitter.send(signed_payment, page_request.identity.token)
     except WalletError as error:
-        # After "Check again", the first submission may have been accepted.
-        if isinstance(error, OutcomeUnknown) or "again" in form_data:
+        if not is_refusal(error, form_data):
             return _render_outcome_unknown(page_request, form_input, transfer, error.message)
         hint = "" if error.reference is None else error.hint
         form_error = FormError(NOT_ACCEPTED_TITLE, f"{error.message} {hint}".strip())

@@ -24,6 +24,7 @@ from tallystick.services.books.payments.form import ATTEMPTS_MAX, SUBMITTER, VAL
 from tallystick.services.books.web.browser_signatures import (
     build_signing_template_values,
     decode_signed_transaction,
+    is_refusal,
     read_submit_form,
 )
 from tallystick.services.books.web.page_table import PageTable
@@ -35,12 +36,12 @@ from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core.approval_terms import list_named_accounts
 from tallystick.wallet.core.outcomes import Expired, Interim, Outcome, Rejected, Settled
 from tallystick.wallet.core.tx_builder import Terms
-from tallystick.wallet.errors import OutcomeUnknown, WalletError
+from tallystick.wallet.errors import WalletError
 
 SignedAction: TypeAlias = Instruction | Resolve | Issue | Redeem
 
 _KINDS: Final[tuple[type[SignedAction], ...]] = Instruction, Resolve, Issue, Redeem
-_EXPIRED_MESSAGE: Final = "The transaction expired before the network accepted it. Start again."
+EXPIRED_MESSAGE: Final = "The transaction expired before the network accepted it. Start again."
 
 log = structlog.get_logger("tallystick.books.pages")
 
@@ -133,15 +134,14 @@ async def submit_signed_action(page_request: PageRequest) -> web.StreamResponse:
             signed_action, page_request.identity.token
         )
     except WalletError as error:
-        # After "Check again", the first submission may have been accepted.
-        is_refused = not isinstance(error, OutcomeUnknown) and "again" not in form
+        is_refused = is_refusal(error, form)
         return _render_unconfirmed_action(page_request, draft.id, error.message, is_refused)
     except Exception:  # the transaction may have been sent despite the error
         log.exception("unexpected error while submitting a transaction")
         reason = "An internal error occurred; see the books service's log."
         return _render_unconfirmed_action(page_request, draft.id, reason)
     if isinstance(outcome, Expired) and outcome.receipt is None:
-        return _render_unconfirmed_action(page_request, draft.id, _EXPIRED_MESSAGE, is_refused=True)
+        return _render_unconfirmed_action(page_request, draft.id, EXPIRED_MESSAGE, is_refused=True)
     path = _outcome_page_path(draft, outcome, is_check="again" in form)
     if not path:
         return _render_unconfirmed_action(page_request, draft.id, str(outcome))

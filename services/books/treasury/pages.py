@@ -36,6 +36,7 @@ from tallystick.services.database.queries.business_dates import (
     get_business_period,
     get_current_business_date,
 )
+from tallystick.services.database.queries.current_payments import find_paused_payments
 from tallystick.services.database.queries.entry_advice import advice_for_entry
 from tallystick.services.database.queries.filters import PaymentQuery
 from tallystick.services.database.queries.name_lookup import (
@@ -202,7 +203,13 @@ async def _render_treasury_page(
     is_owner = not page_request.viewer.everything
     page_path = page_request.request.path
     return page_request.render_page(
-        "treasury.html", data.as_of, screen=data, day=day, owns=is_owner, page_path=page_path
+        "treasury.html",
+        data.as_of,
+        screen=data,
+        paused=await page_request.run_query(find_paused_payments, data.lines),
+        day=day,
+        owns=is_owner,
+        page_path=page_path,
     )
 
 

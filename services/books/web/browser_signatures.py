@@ -20,6 +20,7 @@ from tallystick.network.wire.transactions import SUITE_SECP256K1_EIP712, Transac
 from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core.signed_transaction import Signed, encode_signed
+from tallystick.wallet.errors import OutcomeUnknown, WalletError
 
 T = TypeVar("T", bound=Transaction)
 
@@ -85,6 +86,14 @@ def decode_signed_transaction(
     public_key, compact_signature = recover_signer(signature, digester.digest(draft))
     witness = Witness(SUITE_SECP256K1_EIP712, public_key, compact_signature)
     return draft, encode_signed(replace(draft, witnesses=(witness,)), digester)
+
+
+def is_refusal(error: WalletError, form: dict[str, str]) -> bool:
+    """Return whether the form's transaction was refused, so that no page resends it unasked.
+
+    If the form was resent, an earlier submission may have been accepted.
+    """
+    return not isinstance(error, OutcomeUnknown) and "again" not in form
 
 
 def recover_signer(signature: str, digest: bytes) -> tuple[bytes, bytes]:

@@ -37,7 +37,7 @@ def require_payments_enforced(snapshot: ReadSnapshot, key: CaseKey) -> None:
         if step and not payment.is_waived and "open" not in enforcement.hits.values():
             advice = "To close the case without this step, waive it with a reason."
             if enforcement.is_in_progress:
-                advice = "Try again in a moment."
+                advice = "Try again in a moment. Waive the step only if it takes minutes."
             raise bad_field_error(
                 f"Payment {payment.digest.hex()[:12]} keeps the case open. {step} {advice}"
             )

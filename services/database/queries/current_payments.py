@@ -24,7 +24,7 @@ from tallystick.services.database.queries.pauses import load_pauses
 from tallystick.services.database.queries.payments import list_payments
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.ledger import id_suffix
-from tallystick.services.database.view_models import IndexedPayment, LaterStatus, Page
+from tallystick.services.database.view_models import IndexedPayment, LaterStatus, Line, Page
 from tallystick.services.database.visibility import Viewer
 
 
@@ -64,7 +64,7 @@ def attach_later_statuses(
     story.
     """
     reversals = find_reversals(snapshot, payments)
-    paused_places = _find_paused_payments(snapshot, viewer, payments)
+    paused_places = find_paused_payments(snapshot, viewer, payments)
     incoming_keys = {
         payment.place: build_message_key(payment)
         for payment in payments
@@ -207,16 +207,20 @@ def _find_retried_attempts(
     }
 
 
-def _find_paused_payments(
-    snapshot: ReadSnapshot, viewer: Viewer, payments: Sequence[IndexedPayment]
+def find_paused_payments(
+    snapshot: ReadSnapshot, viewer: Viewer, entries: Sequence[IndexedPayment | Line]
 ) -> set[LedgerPosition]:
     """Return the pending payments that screening has paused. A customer learns of none."""
     places_by_target = {
-        payment.payer.account + payment.id if payment.kind == INSTRUCTION else hold.digest: (
-            payment.place
-        )
-        for payment in payments
-        if (hold := payment.hold_outcome) and hold.ended is None and not viewer.is_customer
+        _get_pause_target(entry, hold.digest): entry.place
+        for entry in entries
+        if (hold := entry.hold_outcome) and hold.ended is None and not viewer.is_customer
     }
     paused_targets = load_pauses(snapshot.connection, snapshot.tables, places_by_target)
     return {places_by_target[target] for target in paused_targets}
+
+
+def _get_pause_target(entry: IndexedPayment | Line, digest: bytes) -> bytes:
+    if isinstance(entry, Line):
+        return digest if entry.detail is None else entry.account + entry.id
+    return entry.payer.account + entry.id if entry.kind == INSTRUCTION else digest

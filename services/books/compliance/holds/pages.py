@@ -31,12 +31,14 @@ from tallystick.services.books.compliance.holds.reasons import load_hold_reasons
 from tallystick.services.books.payments.control_signing import fetch_reviewers
 from tallystick.services.books.payments.form import SUBMITTER
 from tallystick.services.books.payments.signed_actions import (
+    EXPIRED_MESSAGE,
     build_resolution,
     can_submit_transactions,
 )
 from tallystick.services.books.web.browser_signatures import (
     build_signing_template_values,
     decode_signed_transaction,
+    is_refusal,
     read_submit_form,
 )
 from tallystick.services.books.web.page_table import PageTable
@@ -50,7 +52,7 @@ from tallystick.services.database.view_models import AsOf, Case
 from tallystick.services.database.visibility import Viewer
 from tallystick.wallet.core import hold_builder
 from tallystick.wallet.core.instruction_builder import PendingKey
-from tallystick.wallet.core.outcomes import Rejected, Settled
+from tallystick.wallet.core.outcomes import Expired, Rejected, Settled
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import WalletError
 
@@ -168,7 +170,7 @@ async def submit_decision(page_request: PageRequest) -> web.StreamResponse:
     """Submit the signed decision, then show the updated case.
 
     Resubmitting a decision is safe: it takes effect once. A fraud disposition in the same form is
-    saved unless the ledger rejects the decision.
+    saved unless the decision fails. A resend does not save it, because it may have been changed.
     """
     form = await read_submit_form(page_request)
     try:
@@ -181,12 +183,12 @@ async def submit_decision(page_request: PageRequest) -> web.StreamResponse:
         )
     details = None
     fraud_choice = ""
-    if form.get("fraud"):
+    if form.get("fraud") and "again" not in form:
         details = await page_request.run_query(_load_case, _parse_digest_param(page_request))
         fraud_choice = _disposition_from_form(page_request, form, details)
     subject = f"submitted a decision on held payment {draft.payment.hex()}"
     await page_request.record_decision(subject)
-    status, error_message, height = await _send_decision(page_request, signed_decision)
+    status, error_message, height = await _send_decision(page_request, signed_decision, form)
     if details is not None and fraud_choice and status != _REJECTED_STATUS:
         try:
             await save_user_disposition(
@@ -203,7 +205,9 @@ async def submit_decision(page_request: PageRequest) -> web.StreamResponse:
     return redirect(f"/waiting/{draft.payment.hex()}?{MIN_HEIGHT}={height}")
 
 
-async def _send_decision(page_request: PageRequest, signed: Signed) -> tuple[int, str, int]:
+async def _send_decision(
+    page_request: PageRequest, signed: Signed, form: dict[str, str]
+) -> tuple[int, str, int]:
     """Submit a decision. Return the HTTP status, an error message (empty on success) and the height
     of the decision's block.
     """
@@ -212,6 +216,8 @@ async def _send_decision(page_request: PageRequest, signed: Signed) -> tuple[int
             signed, page_request.identity.token
         )
     except WalletError as error:
+        if is_refusal(error, form):
+            return _REJECTED_STATUS, f"Your decision was not accepted. {error.message}", 0
         return 202, f"{error.message} {_UNCONFIRMED_MESSAGE}", 0
     except Exception:  # the decision may have been sent despite the error
         log.exception("unexpected error while submitting a decision")
@@ -219,6 +225,8 @@ async def _send_decision(page_request: PageRequest, signed: Signed) -> tuple[int
         return 202, f"{message} {_UNCONFIRMED_MESSAGE}", 0
     if isinstance(outcome, Rejected):
         return _REJECTED_STATUS, outcome.reason.sentence, 0
+    if isinstance(outcome, Expired):
+        return _REJECTED_STATUS, EXPIRED_MESSAGE, 0
     if not isinstance(outcome, Settled):
         return 202, f"{outcome}. {_UNCONFIRMED_MESSAGE}", 0
     return 200, "", outcome.receipt.outcome.height

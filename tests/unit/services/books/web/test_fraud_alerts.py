@@ -263,10 +263,10 @@ def test_verdict_is_stored_unless_decision_is_rejected(
         encode_typed_data(full_message=typed_data)
     )
     hidden_fields = dict(re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', page.html))
-    response = officer.send(
-        f"{CASE_PATH}/send", **hidden_fields | {"signature": f"0x{bytes(signed.signature).hex()}"}
-    )
-    assert response.status == status
+    form = hidden_fields | {"signature": f"0x{bytes(signed.signature).hex()}"}
+    assert officer.send(f"{CASE_PATH}/send", **form, again="yes").status == status
+    assert read_verdicts(harness) == [], "a resend would overwrite a later verdict"
+    assert officer.send(f"{CASE_PATH}/send", **form).status == status
     assert read_verdicts(harness) == [
         (SCENARIO.get_position("waits").position, ALDER, is_fraud) for is_fraud in said
     ]

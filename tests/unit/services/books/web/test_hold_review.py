@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from html import unescape
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from eth_account import Account
@@ -24,8 +25,10 @@ from tallystick.services.compliance.alerts import (
     raise_alerts,
 )
 from tallystick.services.database.cursor import LedgerPosition
+from tallystick.wallet.core.outcomes import Expired
 from tallystick.wallet.core.signed_transaction import Signed
-from tallystick.wallet.errors import OutcomeUnknown
+from tallystick.wallet.errors import OutcomeUnknown, Unreachable
+from tests.books.approvers import sign_form_with_key
 from tests.books.held_payment_scenario import HeldPaymentScenario, build_held_payment_scenario
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.page_client import PageClient, PagesHarness
@@ -165,3 +168,27 @@ def test_only_compliance_officers_see_the_figures_behind_a_hold(harness, officer
         assert foreign_alert.title not in lead
         for outsider in (officer, supervisor):
             assert "2,990.00" not in outsider.open(path).text
+
+
+def test_page_resends_only_what_may_have_been_accepted(officer, nodes, scenario, monkeypatch):
+    hold, signer = (
+        f"/waiting/{scenario.began['waits'].digest.hex()}",
+        scenario.officer.account.hex(),
+    )
+    controls = f"/accounts/{scenario.alice.account.hex()}/controls"
+    sign_pages = {
+        f"{hold}/send": officer.send(hold, account=signer, verdict="deny"),
+        "/compliance/send": officer.send(controls, signer=signer, action="freeze"),
+    }
+    for path, page in sign_pages.items():
+        form = sign_form_with_key(page, derive_spend_key(ALDER).secret)
+        for result, fields, is_resent in (
+            (OutcomeUnknown("No answer.", None), {}, True),
+            (Unreachable("No node responds."), {}, False),
+            (Unreachable("No node responds."), {"again": "yes"}, True),
+            (Mock(Expired), {"again": "yes"}, False),
+        ):
+            monkeypatch.setattr(nodes, "send", AsyncMock(side_effect=[result]))
+            response = officer.post(path, form | fields)
+            assert response.status == (202 if is_resent else 409)
+            assert ('id="resend"' in response.html) == is_resent

@@ -250,6 +250,7 @@ def test_unavailable_database_shows_retry_page(alder: PageClient, harness: Pages
     try:
         page = alder.open("/payments")
         assert (page.status, "Service temporarily unavailable" in page.text) == (503, True)
+        assert "may be unable to send or deliver payments" in page.text
         assert 'href="/payments">Try again' in page.html
     finally:
         harness.books.database = real_database

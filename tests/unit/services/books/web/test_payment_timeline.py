@@ -306,3 +306,7 @@ def test_payment_leads_with_ibans_and_has_one_status_on_every_page(day):
     officer = day.gateway.bank.sign_in()
     case = officer.open(day.paused.path).links("/cases/")[0]
     assert "Held for review 6,666.66 USD" in officer.open(case).text
+    for path in ("/treasury", f"/accounts/{account}/history"):
+        text = day.staff.open(path).text
+        assert ("Held for review 6,666.66" in text, "Queued 5,555.55" in text) == (True, True)
+    assert day.staff.open("/queue?asset=USD").text.count("Held for review") == 1

@@ -114,7 +114,10 @@ def test_confirming_blocks_a_held_payments_amount_and_nothing_else(gateway, monk
     name, ledger = "Halvard Isenkrau", gateway.ledger
     fund(gateway, 10_00)
     raw = submit_hit(gateway, name, 8_00)
+    officer, case = gateway.bank.sign_in(), gateway.bank.find_hit(name)[0]
+    assert "block the money in your own systems" in officer.open(case).text
     gateway.bank.decide(name, "confirm_hit")
+    assert "has an outstanding step" in officer.open(f"{case}/blocked").text
     page = gateway.close_case(name)
     assert "still pending on the ledger. Try again in a moment" in page.text
     assert ("data-waiting" in page.html, "waive_step" in page.html) == (True, False)
@@ -123,7 +126,7 @@ def test_confirming_blocks_a_held_payments_amount_and_nothing_else(gateway, monk
         page = gateway.close_case(name)
     assert ("data-waiting" in page.html, "waive_step" in page.html) == (False, True)
     gateway.work()
-    page = gateway.bank.sign_in().open(gateway.bank.find_hit(name)[0])
+    page = officer.open(case)
     assert ("data-waiting" in page.html, "Seize the money" in page.text) == (False, True)
     assert gateway.read_blocked_minor(raw) == 8_00
     gateway.scenario.seal(
