@@ -1,7 +1,7 @@
 """Calls the node's read handlers with a fake request."""
 
 import json
-from types import SimpleNamespace
+from types import MappingProxyType, SimpleNamespace
 from typing import Any
 from urllib.parse import urlencode
 
@@ -25,6 +25,7 @@ class FakeRequest(dict[object, Principal]):
     """The parts of an HTTP request that the handlers read."""
 
     body = b""
+    headers = MappingProxyType({})
 
     async def read(self) -> bytes:
         return self.body
