@@ -1,7 +1,8 @@
 """Accepts connections to a node, and starts their TLS handshakes in turns per source address.
 
 A handshake waits for its turn only after the client has begun it, so a silent client delays no
-other. Each is charged a fixed cost, because it runs inside the event loop's own callbacks.
+other. Each is charged an estimate, because it runs inside the event loop's own callbacks. The
+estimate grows while the process competes for a core, or handshakes would take all of its time.
 """
 
 import asyncio
@@ -11,6 +12,7 @@ from ssl import SSLContext
 from typing import Any, Final
 
 from tallystick.common.background_tasks import start_background_task
+from tallystick.common.cpu_contention import ContentionMeter
 from tallystick.common.turn_queue import Caller, Shares, TurnQueue
 from tallystick.network.transport.listen_socket import (
     bind_socket,
@@ -42,6 +44,7 @@ class TlsAcceptor:
         self._protocol, self._context = wrap_tls_protocol(protocol), context
         self._serve = serve
         self._turns = TurnQueue(HANDSHAKE_SHARES)
+        self._contention = ContentionMeter()
         self._listeners: list[socket.socket] = []
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -90,7 +93,7 @@ class TlsAcceptor:
         if self._turns.count_waiters(caller) >= WAITING_MAX - self._turns.waiting_count:
             raise ConnectionRefusedError("too many handshakes from this address are waiting")
         await self._turns.begin_turn(caller)
-        self._turns.end_turn(caller, HANDSHAKE_COST_S)
+        self._turns.end_turn(caller, self._contention.estimate_duration_s(HANDSHAKE_COST_S))
 
     async def _accept_forever(self, listener: socket.socket) -> None:
         while True:

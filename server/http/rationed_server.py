@@ -13,6 +13,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from tallystick.common.background_tasks import start_background_task
+from tallystick.common.cpu_contention import ContentionMeter
 from tallystick.common.turn_queue import Caller, Shares, TurnQueue
 from tallystick.network.transport.tls_acceptor import TlsAcceptor
 from tallystick.server import bounds
@@ -20,7 +21,7 @@ from tallystick.server.http.connection import Connection
 from tallystick.server.http.https_server import ApiServer
 
 BYTE_COST_S: Final = 1e-8
-"""The time charged for decrypting, copying and parsing one byte."""
+"""The CPU time charged for decrypting, copying and parsing one byte."""
 UPLOAD_SHARES: Final = Shares(party=0.2, total=0.3)
 """20 MB/s for one client, 30 MB/s for all, and about 500 kB per iteration of the event loop."""
 FREE_BYTES_MAX: Final = 4_096
@@ -30,10 +31,13 @@ FREE_BYTES_MAX: Final = 4_096
 class RationedConnection(Connection):
     """Holds received data, and stops reading, until its principal or address has a turn."""
 
-    def __init__(self, turns: TurnQueue, *arguments: Any, **settings: Any) -> None:
+    def __init__(
+        self, turns: TurnQueue, contention: ContentionMeter, *arguments: Any, **settings: Any
+    ) -> None:
         # aiohttp would decompress even a refused body, to a thousand times the charged size.
         super().__init__(*arguments, auto_decompress=False, **settings)
         self._turns = turns
+        self._contention = contention
         self._held_chunks: list[bytes] = []
         self._delivery: asyncio.Task[None] | None = None
 
@@ -68,7 +72,7 @@ class RationedConnection(Connection):
         self._deliver_data(caller, data)
 
     def _deliver_data(self, caller: Caller, data: bytes) -> None:
-        self._turns.end_turn(caller, len(data) * BYTE_COST_S)
+        self._turns.end_turn(caller, self._contention.estimate_duration_s(len(data) * BYTE_COST_S))
         super().data_received(data)
 
 
@@ -79,6 +83,7 @@ class RationedApiServer(ApiServer):
         super().__init__(app, context, **limits)
         self._acceptor = TlsAcceptor(self._create_protocol, context, self._serve_client)
         self._upload_turns = TurnQueue(UPLOAD_SHARES)
+        self._contention = ContentionMeter()
 
     async def _start_listening(self, host: str, port: int) -> int:
         return await self._acceptor.start(host, port)
@@ -92,5 +97,10 @@ class RationedApiServer(ApiServer):
 
     def _create_connection(self, server: web.Server) -> Connection:
         return RationedConnection(
-            self._upload_turns, server, self._count_response, self._error_style, **self._settings
+            self._upload_turns,
+            self._contention,
+            server,
+            self._count_response,
+            self._error_style,
+            **self._settings,
         )

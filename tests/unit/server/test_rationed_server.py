@@ -13,6 +13,7 @@ import uvloop
 from aiohttp import web
 
 from localnet.waiting import wait_until_async
+from tallystick.common.cpu_contention import ContentionMeter
 from tallystick.common.turn_queue import Caller
 from tallystick.network.transport import tls_acceptor
 from tallystick.server import bounds
@@ -20,6 +21,7 @@ from tallystick.server.http.middleware import MIDDLEWARE, MiddlewareDependencies
 from tallystick.server.http.rationed_server import BYTE_COST_S, RationedApiServer
 
 OTHER_CLIENT = Caller("other", "")
+SLOWDOWN = 2
 
 
 @asynccontextmanager
@@ -47,7 +49,8 @@ async def start_echo_server():
 
 
 @pytest.fixture(autouse=True)
-def _lengthen_handshake_timeout(monkeypatch):
+def _ignore_machine_load(monkeypatch):
+    monkeypatch.setattr(ContentionMeter, "estimate_duration_s", lambda _, cpu_s: SLOWDOWN * cpu_s)
     monkeypatch.setattr(bounds, "TLS_HANDSHAKE_S", 600)
 
 
@@ -63,7 +66,7 @@ def test_uploads_wait_for_turns_and_small_requests_do_not(run):
             assert not uploads.done()
             turns.end_turn(OTHER_CLIENT, 0)
             assert await uploads == bodies
-            assert turns.used_s == pytest.approx(2_700_000 * BYTE_COST_S, rel=0.05)
+            assert turns.used_s == pytest.approx(2_700_000 * SLOWDOWN * BYTE_COST_S, rel=0.05)
 
     run(upload_bodies())
 
@@ -85,7 +88,7 @@ async def test_one_address_gets_half_of_the_places_for_waiting_handshakes(monkey
             await post_body(b"c")
         turns.end_turn(OTHER_CLIENT, 0)
         assert await requests == [b"a", b"b"]
-        assert turns.used_s == 2 * tls_acceptor.HANDSHAKE_COST_S
+        assert turns.used_s == 2 * SLOWDOWN * tls_acceptor.HANDSHAKE_COST_S
 
 
 async def test_silent_client_is_disconnected_without_taking_a_turn(monkeypatch):
