@@ -50,6 +50,7 @@ from tallystick.services.books.people.person_scope import (
 )
 from tallystick.services.books.people.person_separation import separate_corrected_people
 from tallystick.services.database.read_snapshot import Books
+from tallystick.services.iso.screening.withheld_records import omit_withheld_records
 from tallystick.services.personal_data.identifiers import NAME, identifiers_for_query
 from tallystick.services.personal_data.vault import PersonId
 
@@ -108,8 +109,9 @@ def export(
     async def export_person(books: Books, settings: "BooksConfig") -> None:
         check_writable(output, private=True)
         data = await _load_person(books, person, NameChoice(names or (), all_names), "export")
+        records = await books.database.read(omit_withheld_records, data.records)
         # A legal hold would tell the person that they, or a counterparty, are under investigation.
-        disclosed_data = replace(data, hold=None, protected_count=0)
+        disclosed_data = replace(data, records=records, hold=None, protected_count=0)
         document = subject_data_to_json(
             disclosed_data, settings.keep_years, datetime.now(UTC).date()
         )
@@ -135,6 +137,8 @@ def export(
         messages = [summary]
         if hold_reason is not None:
             messages.append(f"The file does not mention the legal hold: {hold_reason}")
+        if any(len(records[kind]) < len(data.records[kind]) for kind in records):
+            messages.append("The file omits incoming messages that are withheld from your hub.")
         print_result(as_json, result, *messages)
 
     run_with_books(config, export_person)

@@ -15,7 +15,7 @@ from tallystick.services.database.tables.screening import HITS
 from tallystick.services.personal_data.account_links import LinkedIds
 from tallystick.services.personal_data.holdings import HoldingGraph
 from tallystick.services.personal_data.person_keys import ID_BYTES, KEY_LIST
-from tallystick.services.personal_data.vault import Vault
+from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched
 
 CLOCK_SKEW_MS: Final = 60_000
@@ -58,10 +58,17 @@ def list_covered_ledger_accounts(
     """Return the ledger accounts of the customer whom a freeze covers. Other hits have none."""
     if freeze.party.role != FROZEN_CUSTOMER:
         return set()
-    own_ids = vault.find_linked_ids([freeze.person])[freeze.person]
-    graph = HoldingGraph(connection, own_ids, [freeze.person])
+    return list_holder_ledger_accounts(connection, vault, bank, freeze.person, freeze.found_ms)
+
+
+def list_holder_ledger_accounts(
+    connection: Connection, vault: Vault, bank: int, person: PersonId, frozen_ms: int
+) -> set[bytes]:
+    """Return the ledger accounts that a freeze of a customer or an account at this time covers."""
+    own_ids = vault.find_linked_ids([person])[person]
+    graph = HoldingGraph(connection, own_ids, [person])
     spellings: LinkedIds = dict.fromkeys(own_ids, own_ids)
-    covered = _list_covered(graph, spellings, bank, freeze.person, freeze.found_ms)
+    covered = _list_covered(graph, spellings, bank, person, frozen_ms)
     return {key for key in covered if len(key) != ID_BYTES}
 
 

@@ -1,12 +1,15 @@
 """The changes that an operator makes to a bank's lists, embargoes, freezes and hits."""
 
+from dataclasses import replace
 from pathlib import Path
 
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.services.compliance.cases.customer_freezes import freeze_customer, read_freeze_state
 from tallystick.services.compliance.screening.lists import ListVersion
-from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.queries.customer_names import name_customer
+from tallystick.services.database.queries.customers import load_customer
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.store.access_log import OPERATOR_AUTHOR
 from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.fraud.screening.embargoes import (
@@ -23,6 +26,7 @@ from tallystick.services.fraud.screening.list_import import (
 from tallystick.services.fraud.screening.list_removals import describe_proposals
 from tallystick.services.personal_data.identifiers import NUMBER_MARK
 from tallystick.services.personal_data.payee_entry import parse_payee_query
+from tallystick.services.personal_data.vault import PersonId, Vault
 
 
 async def import_list_file(
@@ -77,7 +81,7 @@ async def freeze_hub_customer(
         hit = await books.database.write_durably(
             freeze_customer,
             *target,
-            name="",
+            name=await screener.books.run_query(_read_customer_name, *target),
             author=OPERATOR_AUTHOR,
             reason=reason,
             now_ms=unix_ms(),
@@ -98,6 +102,13 @@ async def reopen_cleared_hits(books: Books, settings: FraudConfig) -> None:
 def strip_control_chars(text: str) -> str:
     """Remove control characters, which a terminal would interpret, from the text of a list."""
     return "".join(char if char.isprintable() else " " for char in text)
+
+
+def _read_customer_name(snapshot: ReadSnapshot, vault: Vault, bank: int, person: PersonId) -> str:
+    """Return the name on the customer's page, or "" if the bank knows none."""
+    snapshot = replace(snapshot, vault=vault)
+    named = name_customer(snapshot, load_customer(snapshot, bank, person))
+    return named.name if named and named.name_source else ""
 
 
 async def _raise_unsigned(books: Books, bank: int) -> None:

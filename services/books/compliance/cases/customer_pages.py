@@ -23,6 +23,7 @@ from tallystick.services.compliance.cases.customer_queries import (
 )
 from tallystick.services.compliance.cases.filing import file_alerts
 from tallystick.services.compliance.cases.views import OUTCOME_NAMES
+from tallystick.services.compliance.screening.freeze_scope import list_holder_ledger_accounts
 from tallystick.services.personal_data.authors import pseudonymize_subject
 from tallystick.services.personal_data.holdings import END_MS
 from tallystick.services.personal_data.vault import PersonId
@@ -95,16 +96,16 @@ async def freeze_hub_customer(page_request: PageRequest) -> web.StreamResponse:
         raise bad_field_error(
             "This customer has a ledger account, so a reviewer must sign the freeze."
         )
-    if customer.accounts and not page_request.identity.token:
+    target = books.keys, officer.bank, PersonId(customer.id or key)
+    covered = await books.database.read(list_holder_ledger_accounts, *target, page_request.now_ms)
+    if (customer.accounts or covered) and not page_request.identity.token:
         raise bad_field_error("Freezing a customer's ledger accounts requires the scope submit.")
     if not 0 < len(reason) <= TEXT_MAX:
         raise bad_field_error(f"Enter a reason of at most {TEXT_MAX:,} characters.")
     author = await to_thread(pseudonymize_subject, books.keys, officer.name)
     await books.database.write_durably(
         freeze_customer,
-        books.keys,
-        officer.bank,
-        PersonId(customer.id or key),
+        *target,
         name=named.name,
         author=author,
         reason=reason,

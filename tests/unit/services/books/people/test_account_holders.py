@@ -10,9 +10,10 @@ from unittest.mock import Mock
 from urllib.parse import quote
 
 import pytest
-from sqlalchemy import delete
+from sqlalchemy import delete, update
 
 from tallystick.cli.operator_support.record_kinds import KINDS
+from tallystick.cli.personal_data import commands
 from tallystick.common.errors import OperationalError
 from tallystick.common.time_units import DAY_MS
 from tallystick.hub.builders import build_iban
@@ -25,6 +26,7 @@ from tallystick.services.books.people.person_scope import (
     NameChoiceRequired,
     find_people,
 )
+from tallystick.services.compliance.alerts import alert_id
 from tallystick.services.compliance.cases.customer_freezes import (
     find_frozen_payments,
     freeze_customer,
@@ -36,9 +38,14 @@ from tallystick.services.compliance.cases.freezes import (
     list_due_freezes,
 )
 from tallystick.services.compliance.screening.hits import FROZEN_CUSTOMER, list_uncleared_hits
+from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
 from tallystick.services.iso.messages.customer_limits import CustomerLimit
+from tallystick.services.iso.payment.customer_check import CustomerCheck
+from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
+from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.screening.named_parties import extract_parties
+from tallystick.services.iso.store.interbank_store import State
 from tallystick.services.iso.store.limit_usage import store_limits
 from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.holdings import (
@@ -47,7 +54,8 @@ from tallystick.services.personal_data.holdings import (
 )
 from tallystick.services.personal_data.name_index import search_names
 from tallystick.services.personal_data.person_keys import NAMES, compute_spelling_token
-from tests.books.hub_customers import BAKER, make_order, serve_hub_bank
+from tests.books.dialects import DATABASES
+from tests.books.hub_customers import BAKER, OWN_AGENT, make_order, serve_hub_bank
 from tests.books.ledgers import ALDER
 from tests.books.page_client import PageClient
 
@@ -138,9 +146,10 @@ def list_amounts(data) -> list[int]:
     ]
 
 
-@pytest.fixture(scope="module")
-def bank(tmp_path_factory):
-    with serve_hub_bank(tmp_path_factory.mktemp("holders")) as bank:
+@pytest.fixture(scope="module", params=DATABASES)
+def bank(request, tmp_path_factory):
+    url = "" if request.param == "sqlite" else request.getfixturevalue("server").create_database()
+    with serve_hub_bank(tmp_path_factory.mktemp("holders"), url) as bank:
         yield bank
 
 
@@ -205,6 +214,36 @@ def test_freeze_reaches_ledger_accounts_but_never_the_pooled_one(staff, bank):
         assert staff.names_frozen_party(payment) == (payer == account)
 
 
+def test_account_freeze_that_reaches_its_holders_ledger_account_needs_submit(staff, bank):
+    (reused,), account = new_ibans(1), bank.ledger.open(ALDER).account
+    staff.run(bank.catch_up())
+    staff.import_rows(
+        holder("Abel", reused, held_until="2020-01-31"),
+        holder("Bea", reused),
+        holder("Bea", "", account=account.hex()),
+    )
+    path = "/customers/" + bank.vault.find_person(f"iban:{reused}").hex()
+    assert "scope submit" in staff.sign_in("read:own compliance").send(path, text="Order.").text
+    assert not staff.is_frozen(reused)
+
+
+def test_freeze_stops_an_instant_payment_from_a_second_account(staff, bank):
+    first, second = new_ibans(2)
+    staff.import_rows(holder("Cleo", first), holder("Cleo", second))
+    staff.freeze(first)
+    stores = bank.books, bank.vault, ALDER
+    ledger = SimpleNamespace(
+        customers=CustomerCheck(*stores, OWN_AGENT, bank.limits, lambda: bank.ledger.now_ms),
+        restrictions=CustomerRestrictions(None, *stores),
+    )
+    wallet = Mock(account=bank.settlement.account)
+    processor = SimpleNamespace(_ledger=ledger, _wallet=wallet, _database=bank.database)
+    order, unpayable = make_order(("Cleo", second), 10), []
+    payment = Mock(row=Mock(key=order.id), terms=Mock(deadline_ms=1), describe=lambda _: order)
+    assert staff.run(PaymentProcessor._apply_customer_limits(processor, [payment], unpayable)) == []
+    assert [verdict.reason for _, verdict in unpayable] == ["MS03"]
+
+
 def test_freeze_covers_an_account_on_its_holders_last_day(staff):
     kept, closing_today = new_ibans(2)
     staff.import_rows(holder("Wim", kept), holder("Wim", closing_today, held_until=staff.day()))
@@ -235,11 +274,12 @@ def test_account_freeze_just_after_a_correction_covers_the_right_holder(staff, b
     assert staff.is_frozen(second)
 
 
-def test_ledger_account_that_is_imported_after_a_freeze_makes_it_due(staff, bank):
+def test_freeze_is_due_again_after_a_new_ledger_account_or_confirmation(staff, bank):
     account = bank.ledger.open(ALDER).account
     staff.run(bank.catch_up())
     staff.import_rows(holder("Zoe", *new_ibans(1)))
-    staff.freeze("K-Zoe")
+    officer, (path,) = staff.sign_in("read:own compliance"), {*staff.search("K-Zoe")}
+    assert officer.send(path, text="Court order.").status == 303
 
     def list_due():
         hits = staff.run(bank.database.read(list_due_freezes, bank.vault, ALDER))
@@ -260,6 +300,15 @@ def test_ledger_account_that_is_imported_after_a_freeze_makes_it_due(staff, bank
     staff.import_rows(holder("Zoe", *new_ibans(1)))
     assert not list_due()
 
+    (case,) = {*officer.open(path).links("/cases/")}
+    alerts = staff.run(bank.screening.read_alerts())
+    (alert,) = (
+        alert_id(row.key) for row, details in alerts if details and details.screened_name == "Zoe"
+    )
+    form = {"action": "confirm_hit", "alert": alert, "text": "The restriction was lifted."}
+    assert [officer.send(case, **form).status for _ in range(2)] == [303, 400]
+    assert list_due()
+
 
 def test_export_of_a_holder_without_a_first_day_asks_about_the_former_one(staff):
     (iban,) = new_ibans(1)
@@ -268,6 +317,21 @@ def test_export_of_a_holder_without_a_first_day_asks_about_the_former_one(staff)
     with pytest.raises(NameChoiceRequired):
         staff.load("Rita")
     assert list_amounts(staff.load("Rita", "Rita")) == []
+
+
+def test_export_omits_a_withheld_incoming_payment(staff, bank, tmp_path, monkeypatch, capsys):
+    (iban,), file = new_ibans(1), tmp_path / "export.json"
+    delivered, withheld = orders = [make_order(BAKER, amount, ("Dora", iban)) for amount in (1, 2)]
+    for order in orders:
+        staff.run(bank.store_incoming(order))
+    statement = update(PASSED).filter_by(root=withheld.id).values(state=int(State.WITHHELD))
+    staff.run(bank.database.write(lambda connection: connection.execute(statement).rowcount))
+    arguments = bank.books, SimpleNamespace(keep_years=5)
+    monkeypatch.setattr(commands, "run_with_books", lambda _, run: staff.run(run(*arguments)))
+    commands.export(iban, tmp_path / "books.toml", file)
+    assert [file.read_text().count(order.id.hex()) for order in (delivered, withheld)] == [2, 0]
+    assert "withheld" in capsys.readouterr().out
+    assert sorted(list_amounts(staff.load(iban))) == [1, 2]
 
 
 def test_export_by_a_messages_spelling_covers_the_whole_customer(staff):
@@ -365,12 +429,14 @@ def test_joint_payments_stay_until_the_last_holder_is_erased(staff, bank):
     assert staff.find(joint) == []
 
 
+@pytest.mark.parametrize("bank", ["sqlite"], indirect=True)
 def test_names_on_one_account_stay_apart_even_after_a_restore(staff, bank):
     customer, provider = new_ibans(2)
     for name, amount in (("Vantor Casino", 900), ("CASINO VANTOR", 800), ("Florist", 4)):
         staff.pay("Piet", customer, amount, (name, provider))
     staff.run(bank.receive(("Vantor Casino", provider), ("Piet", customer), 5))
-    summary = staff.read_page(customer).partition("Counterparties")[2]
+    payments, _, summary = staff.read_page(customer).partition("Counterparties")
+    assert "Names come from each payment" in payments
     assert ("CASINO VANTOR 1,700.00" in summary, "Florist 4.00" in summary) == (True, True)
     for names in ((), ("Mistyped",)):
         with pytest.raises(NameChoiceRequired):

@@ -11,9 +11,13 @@ from tallystick.cli.fraud import screening as fraud_screening
 from tallystick.cli.fraud.commands import fraud_app
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.services.compliance.cases.blocked_amount_queries import BlockedAmount
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.personal_data.key_database import open_key_database
+from tallystick.services.personal_data.tables import pair_with_key_database
+from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.connections import open_database
 from tests.books.ledgers import ALDER, FakeLedger
-from tests.unit.services.fraud.screening.screening_bank import screening_bank
+from tests.unit.services.fraud.screening.screening_bank import ScreeningBank, screening_bank
 
 HEADER = "id,schema,name,aliases,last_seen\n"
 ROWS = [f"NK-{n},Vessel,Petrel {n},,2026-03-01\n" for n in range(30)]
@@ -132,3 +136,24 @@ def test_customer_is_frozen_once_however_the_account_is_written(screening):
     for text in ("Marta Quill", "DE88370400440532013000"):
         assert screening("freeze", text, *options)[0] == 1
     assert "needs a reason" in screening("freeze", accounts[1], "--reason", " ")[1]
+
+
+def test_freeze_is_listed_under_the_holders_name(screening, tmp_path):
+    iban, ledger = "DE89370400440532013000", FakeLedger()
+    holder = ledger.open(ALDER)
+
+    async def freeze_listed_customer():
+        database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
+        vault = Vault(open_key_database("sqlite:///people-keys.sqlite", tmp_path))
+        await database.write_durably(pair_with_key_database, vault)
+        bank = ScreeningBank(ledger, Books(database, ledger.genesis), vault)
+        try:
+            await bank.name(holder, "Marta Quill", iban)
+            await asyncio.to_thread(screening, "freeze", iban, "--reason", "Court order")
+            return await bank.read_alerts()
+        finally:
+            vault.close()
+            await database.close()
+
+    ((_, details),) = asyncio.run(freeze_listed_customer())
+    assert details.screened_name == "Marta Quill"
