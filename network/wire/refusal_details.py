@@ -24,7 +24,7 @@ def needs_second_signature(reason: RejectReason, detail: str) -> bool:
 
 def parse_refused_field(detail: str) -> str | None:
     """Return the path of the request's field that the server found invalid or unknown, if any."""
-    match = re.match(r"([\w.]+): ", detail)
+    match = re.match(r"([A-Za-z0-9_.]+): ", detail)
     return None if match is None else match[1]
 
 
