@@ -10,6 +10,7 @@ consumers may see.
 
 import ast
 import inspect
+from collections.abc import Mapping
 from datetime import UTC, datetime
 from functools import lru_cache
 from itertools import pairwise
@@ -165,3 +166,17 @@ def _format_time(time_ms: int) -> bytes:
     """
     time = datetime.fromtimestamp(time_ms / 1000, UTC)
     return time.isoformat(timespec="milliseconds").replace("+00:00", "Z").encode()
+
+
+def is_at_or_before(message: Message, other_headers: Mapping[str, bytes | None]) -> bool:
+    """Return whether a message is the event with the given headers, or precedes it in the ledger.
+
+    The result is False if the headers are not those of an event of the same network.
+    """
+    headers = dict(message.headers)
+    network = headers["ce_source"].partition(b"/books/")[0]
+    other_network = (other_headers.get("ce_source") or b"").partition(b"/books/")[0]
+    other_numbers = (other_headers.get("ce_id") or b"").split(b"-")
+    if network != other_network or not all(number.isdigit() for number in other_numbers):
+        return False
+    return tuple(map(int, headers["ce_id"].split(b"-"))) <= tuple(map(int, other_numbers))

@@ -3,18 +3,19 @@ transaction.
 
 Opening the topic fences every relay that wrote to it earlier. Any error ends the session, and the
 next session resumes from the position stored in Kafka, so this module never needs to know whether a
-failed transaction committed. Retries are handled by `services.relay.publisher`.
+failed transaction committed. The position can lag behind the events, so events that a partition
+already has are skipped. Retries are handled by `services.relay.publisher`.
 """
 
 import asyncio
 import time
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from functools import lru_cache
 from typing import Any, Final
 
-from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
+from aiokafka import AIOKafkaProducer, TopicPartition
 from aiokafka.errors import (
     InvalidProducerEpoch,
     KafkaError,
@@ -38,9 +39,14 @@ from tallystick.services.relay.checkpoint import (
     decode_position,
     encode_position,
 )
-from tallystick.services.relay.cloud_events import Message
+from tallystick.services.relay.cloud_events import Message, is_at_or_before
 from tallystick.services.relay.config import RelayConfig
 from tallystick.services.relay.errors import KafkaUnavailable, RelayMisconfigured, RelayReplaced
+from tallystick.services.relay.partition_tails import (
+    find_open_partitions,
+    open_consumer,
+    read_last_records,
+)
 from tallystick.services.relay.topics import ensure_topics, position_topic
 
 BATCH_BYTES: Final = 512 * 1024
@@ -57,8 +63,8 @@ TRANSACTION_TIMEOUT_MS: Final = 20_000
 """Time after which the broker aborts a killed relay's transaction, unless the next relay does so
 first. Until then, `read_committed` consumers receive no events.
 """
-LOOKBACK_RECORDS: Final = 64
-"""Number of records initially read to find the latest position. Compaction can lag by a day."""
+MARKER_POLL_S: Final = 0.05
+"""Polling interval while Kafka writes a commit to the partitions."""
 FENCED_WAIT_S: Final = 60.0
 """How long a fenced relay waits for another relay's name to appear in the position topic. None may
 appear, because a broker also fences a relay that was suspended.
@@ -83,40 +89,31 @@ class KafkaTopic:
         self._position_partition = TopicPartition(position_topic(config.topic), 0)
         self._producer: Any = None
         self._partitions = 0
+        self._last_events: dict[int, Any] = {}  # by partition, until the session passes them
         self._batch_bytes = BATCH_BYTES
         self._warnings = LastWarningHandler()
 
     async def open(self) -> TopicState:
         """Take over the topic, fencing earlier relays, and return its current state."""
-        with self._translate_errors():
-            async with asyncio.timeout(OPEN_TIMEOUT_S):
-                await ensure_topics(self._config, self._options)
-                self._producer = AIOKafkaProducer(
-                    **self._options,
-                    transactional_id=self._topic,
-                    transaction_timeout_ms=TRANSACTION_TIMEOUT_MS,
-                    max_batch_size=self._batch_bytes,
-                    max_request_size=2 * BATCH_BYTES,
-                )
-                await self._producer.start()
-                self._partitions = len(await self._producer.partitions_for(self._topic))
-                return await self._read_topic_state()
+        async with self._handle_failures(OPEN_TIMEOUT_S):
+            await ensure_topics(self._config, self._options)
+            self._producer = AIOKafkaProducer(
+                **self._options,
+                transactional_id=self._topic,
+                transaction_timeout_ms=TRANSACTION_TIMEOUT_MS,
+                max_batch_size=self._batch_bytes,
+                max_request_size=2 * BATCH_BYTES,
+            )
+            await self._producer.start()
+            self._partitions = len(await self._producer.partitions_for(self._topic))
+            return await self._recover_topic_state()
 
     async def publish(self, messages: Sequence[Message], position: Position) -> None:
         """Commit the messages and the position in one transaction. After an error the outcome is
         unknown, and the caller must reopen the topic.
         """
-        try:
-            with self._translate_errors():
-                async with asyncio.timeout(PUBLISH_TIMEOUT_S):
-                    await self._commit_transaction(messages, position)
-        except KafkaUnavailable as error:
-            is_fenced = isinstance(error.__cause__, ProducerFenced | InvalidProducerEpoch)
-            if is_fenced and not self._config.standby:  # otherwise the lease decides who continues
-                await self._check_for_successor()
-            if isinstance(error.__cause__, MessageSizeTooLargeError | RecordListTooLargeError):
-                self._halve_batch_size()
-            raise
+        async with self._handle_failures(PUBLISH_TIMEOUT_S):
+            await self._commit_transaction(messages, position)
 
     async def close(self) -> None:
         """Close the session, discarding any uncommitted transaction."""
@@ -151,7 +148,7 @@ class KafkaTopic:
         await producer.commit_transaction()
 
     def _batch_by_partition(self, messages: Sequence[Message], now_ms: int) -> dict[int, list[Any]]:
-        """Group messages into aiokafka batches by partition.
+        """Group the unpublished messages into aiokafka batches by partition.
 
         Records are stamped with the current time. If they had their block's time, Kafka's retention
         would delete old events immediately.
@@ -159,7 +156,12 @@ class KafkaTopic:
         create_batch = self._producer.create_batch
         batches_by_partition: dict[int, list[Any]] = defaultdict(lambda: [create_batch()])
         for message in messages:
-            batches = batches_by_partition[partition_for_key(message.key, self._partitions)]
+            partition = partition_for_key(message.key, self._partitions)
+            if partition in self._last_events:
+                if is_at_or_before(message, dict(self._last_events[partition].headers)):
+                    continue
+                del self._last_events[partition]
+            batches = batches_by_partition[partition]
             record = {
                 "timestamp": now_ms,
                 "key": message.key,
@@ -171,45 +173,38 @@ class KafkaTopic:
                 batches[-1].append(**record)
         return batches_by_partition
 
-    async def _read_topic_state(self) -> TopicState:
-        """Return the latest committed position and whether the topic has ever contained events."""
-        consumer = AIOKafkaConsumer(
-            **self._options,
-            isolation_level="read_committed",
-            enable_auto_commit=False,
-            auto_offset_reset="earliest",
-        )
-        await consumer.start()
-        try:
-            event_partitions = [
-                TopicPartition(self._topic, number) for number in range(self._partitions)
-            ]
-            end_offsets = await consumer.end_offsets([self._position_partition, *event_partitions])
-            consumer.assign([self._position_partition])
-            value = await self._read_latest_record(consumer, end_offsets[self._position_partition])
-            position = None if value is None else decode_position(value)
-            has_events = any(end_offsets[partition] for partition in event_partitions)
-            return TopicState(position, is_empty=not has_events)
-        finally:
-            await close_kafka_client(consumer.stop)
+    async def _recover_topic_state(self) -> TopicState:
+        """Commit leftover events, note each partition's last event, and return the state."""
+        partitions = [TopicPartition(self._topic, number) for number in range(self._partitions)]
+        async with open_consumer(self._options, "read_uncommitted") as consumer:
+            end_offsets = await consumer.end_offsets(partitions)
+        async with open_consumer(self._options) as consumer:
+            if open_partitions := await find_open_partitions(consumer, end_offsets):
+                await self._commit_leftover_events(open_partitions)
+                while True:
+                    await asyncio.sleep(MARKER_POLL_S)
+                    if not await find_open_partitions(consumer, end_offsets):
+                        break
+            records = await read_last_records(consumer, [self._position_partition, *partitions])
+        position = _decode_position_record(records.pop(self._position_partition, None))
+        if position is None:
+            records.clear()  # the operator chooses what to publish again
+        self._last_events = {source.partition: record for source, record in records.items()}
+        return TopicState(position, is_empty=not any(end_offsets.values()))
 
-    async def _read_latest_record(self, consumer: Any, end_offset: int) -> bytes | None:
-        """Return the latest committed record in the position topic, which may be followed by many
-        aborted records.
+    async def _commit_leftover_events(self, partitions: Sequence[Any]) -> None:
+        """Commit the events of a transaction that Kafka ended without telling these partitions.
+
+        An empty batch sends nothing, but adds its partition to the transaction.
         """
-        lookback = LOOKBACK_RECORDS
-        value = None
-        while value is None:
-            start_offset = max(0, end_offset - lookback)
-            consumer.seek(self._position_partition, start_offset)
-            while await consumer.position(self._position_partition) < end_offset:
-                records_by_partition = await consumer.getmany(timeout_ms=200)
-                for records in records_by_partition.values():
-                    value = records[-1].value
-            if start_offset == 0:
-                break
-            lookback *= 16
-        return value
+        producer = self._producer
+        await producer.begin_transaction()
+        futures = [
+            await producer.send_batch(producer.create_batch(), topic, partition=number)
+            for topic, number in partitions
+        ]
+        await asyncio.gather(*futures)
+        await producer.commit_transaction()
 
     async def _check_for_successor(self) -> None:
         """Wait briefly to see whether another relay has taken over the topic, and raise
@@ -222,8 +217,12 @@ class KafkaTopic:
         while time.monotonic() < deadline_s:
             await asyncio.sleep(FENCED_POLL_S)
             with self._translate_errors():
-                async with asyncio.timeout(OPEN_TIMEOUT_S):
-                    checkpoint = (await self._read_topic_state()).position
+                async with (
+                    asyncio.timeout(OPEN_TIMEOUT_S),
+                    open_consumer(self._options) as consumer,
+                ):
+                    records = await read_last_records(consumer, [self._position_partition])
+            checkpoint = _decode_position_record(records.get(self._position_partition))
             if checkpoint is not None and checkpoint.relay != self._relay_name:
                 raise RelayReplaced(
                     f"another relay ({checkpoint.relay}) has taken over topic {self._topic}; "
@@ -238,6 +237,21 @@ class KafkaTopic:
                 "max.message.bytes"
             )
 
+    @asynccontextmanager
+    async def _handle_failures(self, timeout_s: float) -> AsyncIterator[None]:
+        """Limit the duration of a write, and react to fencing and oversized batches."""
+        try:
+            with self._translate_errors():
+                async with asyncio.timeout(timeout_s):
+                    yield
+        except KafkaUnavailable as error:
+            is_fenced = isinstance(error.__cause__, ProducerFenced | InvalidProducerEpoch)
+            if is_fenced and not self._config.standby:  # otherwise the lease decides who continues
+                await self._check_for_successor()
+            if isinstance(error.__cause__, MessageSizeTooLargeError | RecordListTooLargeError):
+                self._halve_batch_size()
+            raise
+
     @contextmanager
     def _translate_errors(self) -> Iterator[None]:
         """Convert Kafka errors into `KafkaUnavailable` with a readable message."""
@@ -250,6 +264,10 @@ class KafkaTopic:
             raise KafkaUnavailable(
                 describe_kafka_error(error, self._topic, self._warnings.words)
             ) from error
+
+
+def _decode_position_record(record: Any) -> Position | None:
+    return None if record is None or record.value is None else decode_position(record.value)
 
 
 @lru_cache(maxsize=65_536)
