@@ -81,7 +81,7 @@ def parse_customer_number(text: str) -> str:
 
 
 def _parse_date(text: str) -> date | None:
-    """Return a date, or None if the text is none. Raise `ValueError` if it is ambiguous.
+    """Return a date, or None if the text is not one. Raise `ValueError` if it is ambiguous.
 
     A date with the year last is accepted if it names the month, if it has dots, which put the day
     first, or if only one order of day and month is possible.

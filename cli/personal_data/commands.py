@@ -310,7 +310,7 @@ def _explain_name_choice() -> Iterator[None]:
 
 
 async def _set_legal_hold(books: Books, text: str, reason: str, as_json: bool) -> None:
-    """Place a hold, or lift it if `reason` is empty. An account may have a hold of its own."""
+    """Place a hold, or lift it if `reason` is empty. An account may have its own hold."""
     person = await _find_person(books, text, as_account=True)
     books.keys.set_legal_hold(person, reason, unix_ms())
     message = (

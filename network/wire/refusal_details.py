@@ -12,7 +12,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 SECOND_SIGNATURE_DETAIL: Final = "One signature is not enough: "
 """The start of a WRONG_KEYS refusal's detail if a valid key needs a second signer.
 
-This case has no code of its own. Released clients distrust a node that refuses with an unknown
+This case has no separate code. Released clients distrust a node that refuses with an unknown
 code, and their verifiers assume that an unknown reason uses up the transaction's id.
 """
 

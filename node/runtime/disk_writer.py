@@ -174,7 +174,7 @@ class DiskWriter:
             return
         if threading.current_thread() is self._loop_thread:
             self._flush_to_thread()
-        else:  # two threads that flush at once would repeat or lose a batch
+        else:  # two threads that flush concurrently would repeat or lose a batch
             _call_on_loop(self._loop, self._flush_to_thread)
 
     def _flush_to_thread(self) -> None:

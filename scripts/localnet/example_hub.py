@@ -1,4 +1,4 @@
-"""Runs the code of `examples/hub.py` in this process, with a database of its own."""
+"""Runs the code of `examples/hub.py` in this process, with its own database."""
 
 import sqlite3
 import threading

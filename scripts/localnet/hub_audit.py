@@ -69,7 +69,7 @@ class HubRecords:
         """Return the message type and UETR of all that has a final status in an outbox."""
         return {_get_subject(event) for event in self.events if event.id and _is_final(event)}
 
-    def list_blocked(self) -> set[tuple[str, str]]:
+    def list_blocked_orders(self) -> set[tuple[str, str]]:
         """Like `list_finished`, for the screening bank's stopped payments that have BLCK."""
         uetrs = {order.uetr for order in self.stopped if order.debtor.bic == self.screening_bic}
         reports = (event for event in self.events if event.id and event.code == BLOCKED)
@@ -108,7 +108,7 @@ def audit(
     problems += [f"paid without an order: {entry}" for entry in settled.keys() - ordered]
     problems += [f"refused: {event}" for event in records.events if event.kind == "admi.002"]
     recalls = [("camt.029", uetr) for uetr in records.recalls]
-    still_blocked = {key for key in records.list_blocked() if not codes[key]}
+    still_blocked = {key for key in records.list_blocked_orders() if not codes[key]}
     for key in {entry[:2] for entry in ordered}.union(recalls) - still_blocked:
         if outbox_counts[key] != 1 or len(codes[key]) != 1:
             count = "several" if outbox_counts[key] else "no"

@@ -50,7 +50,7 @@ def audit_money(
     for bic, hub in books.items():
         for entry in hub.entries:
             entries[bic, entry.kind, entry.uetr].append(entry)
-    problems, blocked = list[str](), records.list_blocked()
+    problems, blocked = list[str](), records.list_blocked_orders()
     withheld_minor: Counter[str] = Counter()
     for order in records.orders:
         transfer = Transfer.from_order(order)

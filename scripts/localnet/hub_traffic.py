@@ -145,7 +145,7 @@ class HubTraffic:
     def list_unfinished(self, orders: Sequence[Order]) -> list[Order]:
         """Return the orders that have no final status, and are not blocked as they should be."""
         records = self.copy_records()
-        finished = records.list_finished() | records.list_blocked()
+        finished = records.list_finished() | records.list_blocked_orders()
         return [order for order in orders if (order.message_type[:8], order.uetr) not in finished]
 
     def resend(self, bic: str, since_s: float) -> None:

@@ -204,7 +204,7 @@ class GatewayAdmin:
         if not is_paid:
             await self._check_lost_attempts(ids)
         has_id_failed = False
-        if parse_uetr_id(row.key):  # a message without an id of its own gets no RJCT
+        if parse_uetr_id(row.key):  # a message without its own id gets no RJCT
             has_id_failed, objection = await self._check_attempts(row.key)
             if objection and not is_paid:
                 raise bad_field_error(

@@ -446,7 +446,7 @@ class GatewayWorker:
             rows, now_ms = [row for row, _, _ in blocked], parts.now_ms()
             is_new = any(now_ms - row.came_ms < URGENT_MS for row in rows)
             delay_ms = FIRST_RECHECK_MS if is_new else RECHECK_MS
-            await parts.refunds.suspend_blocked(rows, now_ms + delay_ms)
+            await parts.refunds.suspend_blocked_messages(rows, now_ms + delay_ms)
 
     async def _handle_inquiries(self, inquiries: Sequence[PaymentWithRow]) -> None:
         """Answer non-payment messages, and reschedule those that have no final response yet."""

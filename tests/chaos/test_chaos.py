@@ -53,7 +53,7 @@ def test_no_fault_doubles_loses_or_declines_a_payment(tmp_path, faults, file_siz
     assert campaign.fault_counts == dict.fromkeys(campaign.faults, 1)
     assert len({(order.debtor.bic, order.message_type) for order in traffic.records.orders}) == 4
     assert traffic.records.recalls
-    assert traffic.records.list_blocked()
+    assert traffic.records.list_blocked_orders()
     assert len({event.bic for event in traffic.records.events if "credited/" in event.id}) == 2
     stopped_kinds = {(order.debtor.bic, order.currency) for order in traffic.records.stopped}
     assert len(stopped_kinds) == (3 if "restore" in faults else 2)  # accidents also queue USD

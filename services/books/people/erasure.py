@@ -271,7 +271,7 @@ async def erase_subject(
     vault = books.keys
     await asyncio.to_thread(vault.keys.check_can_scrub)
     affected = shared.add_to(subject)
-    # The two erasure logs name the single records under an id of their own.
+    # The two erasure logs name the single records under a separate id.
     log_ids = (PersonId(urandom(ID_BYTES)),) if shared.own_records else ()
     erased = DataSubject(subject.ids + log_ids, subject.identifiers + shared.own_records)
 

@@ -44,7 +44,7 @@ def find_freeze_subjects(
     for batch in batched(candidates):
         for row in connection.execute(_HITS, {"keys": batch}).all():
             if row.account == ANY_ACCOUNT and row.state != "cleared" and bank in (None, row.bank):
-                for key in _list_covered(graph, spellings, row.bank, row.person, row.found_ms):
+                for key in _list_covered_ids(graph, spellings, row.bank, row.person, row.found_ms):
                     subjects.setdefault(key, set()).add(row.person)
     return {
         key: own_ids.union(*(subjects.get(id_, ()) for id_ in own_ids))
@@ -68,11 +68,11 @@ def list_holder_ledger_accounts(
     own_ids = vault.find_linked_ids([person])[person]
     graph = HoldingGraph(connection, own_ids, [person])
     spellings: LinkedIds = dict.fromkeys(own_ids, own_ids)
-    covered = _list_covered(graph, spellings, bank, person, frozen_ms)
+    covered = _list_covered_ids(graph, spellings, bank, person, frozen_ms)
     return {key for key in covered if len(key) != ID_BYTES}
 
 
-def _list_covered(
+def _list_covered_ids(
     graph: HoldingGraph,
     spellings: Mapping[bytes | str, set[bytes]],
     bank: int,

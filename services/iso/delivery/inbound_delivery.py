@@ -263,10 +263,12 @@ class InboundDelivery:
         if ledger_ms - self._last_cleanup_ms > CLEANUP_INTERVAL_MS and not has_backlog:
             overdue = _read_overdue_pending_keys(snapshot, ledger_ms - RETENTION_MARGIN_MS)
         fields = deliverable, screened, requests, mismatches, disputed, ledger_ms, overdue
-        credited = self._select_credited(snapshot, screened.clear + screened.exempt)
+        credited = self._select_credited_keys(snapshot, screened.clear + screened.exempt)
         return _Batch(*fields, unapplied, unanswered, early_recalls, credited)
 
-    def _select_credited(self, snapshot: ReadSnapshot, messages: list[InboundMessage]) -> set[Key]:
+    def _select_credited_keys(
+        self, snapshot: ReadSnapshot, messages: list[InboundMessage]
+    ) -> set[Key]:
         if self.own_accounts is None:
             return set()
         customers = self.own_accounts.select_others(snapshot, (item.payee for _, item in messages))

@@ -42,7 +42,7 @@ POLL_S: Final = 0.25
 
 
 class Copy(NamedTuple):
-    """A message that repeats a new one of its own file."""
+    """A message that repeats a new one in the same file."""
 
     key: bytes
 
@@ -106,7 +106,7 @@ class DuplicateResolver:
             {row.key for row in resolved if isinstance(row, NewMessage)} - keys
         )
         return [
-            _find_repeated(row.key, variants) if row.key in variants else row for row in resolved
+            _find_original(row.key, variants) if row.key in variants else row for row in resolved
         ]
 
     async def _assign_attempt_keys(
@@ -167,7 +167,7 @@ def reused_id_error(summary: Message) -> BadFile:
     return BadFile(FileRejection(summary.reference or "", REUSED_ID_TEXT, None, summary, REUSED_ID))
 
 
-def _find_repeated(key: bytes, stored: MessagesByKey) -> message_store.MessageRow | Copy:
+def _find_original(key: bytes, stored: MessagesByKey) -> message_store.MessageRow | Copy:
     is_released = key in stored and stored[key][0].state is not State.CHECKED
     return stored[key][0] if is_released else Copy(key)
 
@@ -187,7 +187,7 @@ def _resolve_duplicates(
                 raise reused_id_error(message)
             key = derive_conflict_key(key, message)
         if key in holders:
-            resolved.append(_find_repeated(key, stored))
+            resolved.append(_find_original(key, stored))
         else:
             holders[key] = message
             resolved.append(replace(new_row, key=key))

@@ -399,7 +399,7 @@ class Intake:
                     raise
 
     def _list_copied_keys(self, rows: Iterable[Resolved]) -> list[bytes]:
-        """Return the key of each message that repeats a new one of its own file."""
+        """Return the key of each message that repeats a new one in the same file."""
         copies = (row.key for row in rows if isinstance(row, Copy))
         return list(copies) if self.validator.isolates_errors else []
 

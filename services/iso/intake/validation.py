@@ -41,7 +41,7 @@ class _Error(NamedTuple):
 class FileValidator:
     """One bank's checks of incoming messages.
 
-    The checks of a payment are told whether an error would reject it alone. If not, they must
+    The checks of a payment know whether an error would reject it alone. If not, they must
     accept a payment that may have been sent before.
     """
 

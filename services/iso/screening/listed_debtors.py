@@ -1,6 +1,6 @@
 """Stops the payments of a debtor who has an open hit in a rejected instant payment.
 
-The hub learns of that failure before officers decide, and the debtor may try again at once.
+The hub learns of that failure before officers decide, and the debtor may retry immediately.
 The debtor is identified by account, so that another spelling of the name does not get through.
 """
 

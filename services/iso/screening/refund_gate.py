@@ -102,7 +102,7 @@ class RefundGate:
                 self.screening.debtors.may_have_stops = True  # even if `instant` is off by now
         return statuses
 
-    async def suspend_blocked(self, rows: Sequence[MessageRow], recheck_ms: int) -> None:
+    async def suspend_blocked_messages(self, rows: Sequence[MessageRow], recheck_ms: int) -> None:
         """Schedule messages that have BLCK for `recheck_ms`, unless only officers can change it."""
         keys = [row.key for row in rows]
 

@@ -20,7 +20,7 @@ _HAS_BLOCK: Final = exists().where(
     ANSWERS.c.message == MESSAGES.c.number, ANSWERS.c.status == BLOCKED
 )
 IS_AWAITED: Final = _IS_OPEN & ~_HAS_BLOCK
-"""The hub has not been told yet whether the message's payment settles."""
+"""The hub does not know yet whether the message's payment settles."""
 
 
 class PeerRefusal(NamedTuple):
