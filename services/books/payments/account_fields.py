@@ -14,6 +14,7 @@ from tallystick.services.database.queries.bank_accounts import (
     get_settlement_accounts,
     list_blocked_funds_accounts,
     list_pooled_accounts,
+    list_reviewers,
 )
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.shard_access import is_foreign_bank
@@ -60,15 +61,12 @@ def _find_bank_account(snapshot: ReadSnapshot, bank: int) -> bytes | None:
 def select_paying_accounts(
     snapshot: ReadSnapshot, viewer: Viewer, bank: int, accounts: Iterable[IndexedAccount]
 ) -> tuple[IndexedAccount, ...]:
-    """Leave out the accounts that hold seized money or exist only to sign.
-
-    Reviewers have no role on the ledger, but their accounts never have a balance.
-    """
+    """Leave out the accounts that hold seized money, exist only to sign or were never funded."""
     pooled = list_pooled_accounts(snapshot, bank)
     excluded = {
         holder for role, holder in get_role_holders(snapshot, bank).items() if role != ISSUER
     }
-    excluded.update(list_blocked_funds_accounts(snapshot, viewer))
+    excluded.update(list_blocked_funds_accounts(snapshot, viewer), list_reviewers(snapshot, bank))
     return tuple(
         known
         for known in accounts

@@ -9,6 +9,8 @@ from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
+from tallystick.network.wire.transactions import Appoint
+from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.database.queries.versions import in_force_condition
 from tallystick.services.database.read_snapshot import ReadSnapshot
@@ -51,6 +53,22 @@ def get_role_holders(snapshot: ReadSnapshot, bank: int) -> dict[str, bytes]:
     )
     holders = {row.role: row.holder for row in snapshot.connection.execute(query)}
     return {role: holder for role, holder in holders.items() if holder is not None}
+
+
+def list_reviewers(snapshot: ReadSnapshot, bank: int) -> tuple[bytes, ...]:
+    """Return the reviewers of the bank's latest indexed appointment.
+
+    The result grants nothing, because an appointment in a gap of the history is missed.
+    """
+    grants = snapshot.tables.controls.grants.c
+    query = select(grants.appointment).where(
+        grants.account == derive_root_account(snapshot.genesis, bank),
+        grants.appointment.is_not(None),
+        grants.position <= snapshot.last_position,
+    )
+    body = snapshot.connection.scalar(query.order_by(grants.position.desc()).limit(1))
+    appointment = None if body is None else decode_canonical(body)
+    return appointment.deciders if isinstance(appointment, Appoint) else ()
 
 
 def list_pooled_accounts(snapshot: ReadSnapshot, bank: int) -> set[bytes]:
