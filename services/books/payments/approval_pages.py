@@ -30,6 +30,7 @@ from tallystick.services.books.payments.signed_actions import can_submit_transac
 from tallystick.services.books.web.browser_signatures import (
     build_signing_template_values,
     decode_form_transaction,
+    describe_wallet_error,
     read_submit_form,
     recover_signer,
 )
@@ -139,7 +140,8 @@ async def _submit_transaction(
         with attach_payee_credential(view.stored.payee_credential):
             outcome = await page_request.request.app[SUBMITTER].send(transaction, actions.token)
     except WalletError as error:  # even after a refusal, another submission may settle
-        return await _render_approval(page_request, 202, submission_note=error.message)
+        cause = describe_wallet_error(error)
+        return await _render_approval(page_request, 202, submission_note=cause)
     except Exception:  # the transaction may have been sent despite the error
         log.exception("unexpected error while submitting an approved transaction")
         note = "An internal error occurred; see the books service's log."

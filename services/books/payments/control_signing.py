@@ -26,6 +26,7 @@ from tallystick.services.books.payments.signed_actions import (
 from tallystick.services.books.web.browser_signatures import (
     build_signing_template_values,
     decode_signed_transaction,
+    describe_wallet_error,
     is_refusal,
     read_submit_form,
 )
@@ -135,9 +136,10 @@ async def submit_signed_control(page_request: PageRequest) -> web.StreamResponse
             signed_control, page_request.identity.token
         )
     except WalletError as error:
+        cause = describe_wallet_error(error)
         if is_refusal(error, form):
-            return _render_failure_page(page_request, "Not accepted", error.message, back_url)
-        return _render_unconfirmed_page(page_request, error.message, back_url)
+            return _render_failure_page(page_request, "Not accepted", cause, back_url)
+        return _render_unconfirmed_page(page_request, cause, back_url)
     if isinstance(outcome, Rejected) and outcome.reason is RejectReason.SECOND_APPROVAL_NEEDED:
         return page_request.render_page(
             "control_sign.html",

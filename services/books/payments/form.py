@@ -47,6 +47,7 @@ from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import (
     build_signing_template_values,
     decode_signed_transaction,
+    describe_wallet_error,
     is_refusal,
     read_submit_form,
 )
@@ -280,10 +281,11 @@ async def submit_payment(page_request: PageRequest) -> web.StreamResponse:
             submitter = page_request.request.app[SUBMITTER]
             outcome = await submitter.send(signed_payment, page_request.identity.token)
     except WalletError as error:
+        cause = describe_wallet_error(error)
         if not is_refusal(error, form_data):
-            return _render_outcome_unknown(page_request, form_input, transfer, error.message)
+            return _render_outcome_unknown(page_request, form_input, transfer, cause)
         hint = "" if error.reference is None else error.hint
-        form_error = FormError(NOT_ACCEPTED_TITLE, f"{error.message} {hint}".strip())
+        form_error = FormError(NOT_ACCEPTED_TITLE, f"{cause} {hint}".strip())
         return await _render_retry(page_request, form_input, form_data, form_error)
     except Exception:  # the payment may have been sent despite the error
         log.exception("unexpected error while submitting a payment")

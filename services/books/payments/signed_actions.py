@@ -24,6 +24,7 @@ from tallystick.services.books.payments.form import ATTEMPTS_MAX, SUBMITTER, VAL
 from tallystick.services.books.web.browser_signatures import (
     build_signing_template_values,
     decode_signed_transaction,
+    describe_wallet_error,
     is_refusal,
     read_submit_form,
 )
@@ -134,8 +135,9 @@ async def submit_signed_action(page_request: PageRequest) -> web.StreamResponse:
             signed_action, page_request.identity.token
         )
     except WalletError as error:
+        cause = describe_wallet_error(error)
         is_refused = is_refusal(error, form)
-        return _render_unconfirmed_action(page_request, draft.id, error.message, is_refused)
+        return _render_unconfirmed_action(page_request, draft.id, cause, is_refused)
     except Exception:  # the transaction may have been sent despite the error
         log.exception("unexpected error while submitting a transaction")
         reason = "An internal error occurred; see the books service's log."

@@ -96,6 +96,11 @@ def is_refusal(error: WalletError, form: dict[str, str]) -> bool:
     return not isinstance(error, OutcomeUnknown) and "again" not in form
 
 
+def describe_wallet_error(error: WalletError) -> str:
+    """Return the error's message without its code."""
+    return error.message.removeprefix(f"{error.code}: ")
+
+
 def recover_signer(signature: str, digest: bytes) -> tuple[bytes, bytes]:
     """Return the public key behind a wallet's signature on `digest`, and the signature as low-s
     r‖s. Raise `Refused` if the signature is invalid.

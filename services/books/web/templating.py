@@ -167,6 +167,7 @@ class PageRenderer:
             "short": formatting.abbreviate_id,
             "lasted": formatting.format_elapsed,
             "on_day": formatting.format_long_date,
+            "reason_sentence": rejection_advice.describe_reason_code,
             "advice_for": rejection_advice.get_rejection_advice,
             "advice_for_entry": advice_for_entry,
             "bank_status": describe_status,

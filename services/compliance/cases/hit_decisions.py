@@ -29,6 +29,7 @@ from tallystick.services.compliance.screening.signed_log import (
     name_signer,
     read_policy,
 )
+from tallystick.services.database.queries.rejection_advice import describe_reason_code
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.database.visibility import Officer
@@ -96,7 +97,8 @@ def require_freezes_applied(snapshot: ReadSnapshot, vault: Vault, key: CaseKey) 
     """Refuse to close a case while a customer's freeze is neither applied nor declined."""
     hits = {hit.id: hit for hit in _load_case_hits(snapshot.connection, vault, key).values()}
     for hit in hits.values():
-        refusal = f" The ledger refused it with {hit.freeze_refusal}." if hit.freeze_refusal else ""
+        code = hit.freeze_refusal
+        refusal = f" The ledger refused it. {describe_reason_code(code)}" if code else ""
         if hit.freeze_state == "lift" and refusal:
             accounts = freezes.list_accounts_to_freeze(snapshot, vault, key.bank, hit)
             if freezes.list_unfrozen_accounts(snapshot, key.bank, accounts) != accounts:

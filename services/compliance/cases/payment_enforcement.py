@@ -30,6 +30,7 @@ from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.markers import marker_condition
 from tallystick.services.database.queries.account_history import read_balances
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.database.queries.rejection_advice import describe_reason_code
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.database.tables.screening import REQUESTS
@@ -124,7 +125,7 @@ class Enforcement:
         else:
             return ""
         if step and payment.refusal:
-            return f"{step} The last attempt was refused with {payment.refusal}."
+            return f"{step} The last attempt was refused. {describe_reason_code(payment.refusal)}"
         return step
 
     def _describe_missing_block(self) -> str:
@@ -141,7 +142,8 @@ class Enforcement:
                 cause = "The money was spent before it could be blocked."
             return f"{cause} The fraud service blocks it once the account has enough free funds."
         if refusal:
-            return f"The ledger refused to block the amount with {refusal}. {_BY_HAND}"
+            cause = describe_reason_code(refusal)
+            return f"The ledger refused to block the amount. {cause} {_BY_HAND}"
         return _NOT_BLOCKED
 
     def _describe_incoming_step(self) -> str:

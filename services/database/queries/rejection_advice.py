@@ -409,6 +409,12 @@ _PENDING_REASONS: Final = (
 """The reasons for a pending payment that is waiting for neither a review nor funds."""
 
 
+def describe_reason_code(code: str) -> str:
+    """Return the sentence of a stored reason code. One that is not the ledger's is quoted."""
+    sentences = (reason.sentence for reason in RejectReason if reason.code == code)
+    return next(sentences, f"The reason is {code}.")
+
+
 def get_rejection_advice(reason: RejectReason | None, status: EntryStatus) -> Advice:
     """Return the explanation and next step to show for a payment that did not settle.
 

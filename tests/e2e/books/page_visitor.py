@@ -18,7 +18,7 @@ from tests.e2e.browser import AXE, PHONE, WALLET_SCRIPT, BrowserWallet, find_axe
 from tests.sim.crypto import derive_spend_key
 
 HASH = re.compile("[0-9a-f]{64}")
-PAGES_ABOUT_HASHES = ("access_log", "ask")
+PAGES_ABOUT_HASHES = ("access_log",)
 
 
 @dataclass

@@ -211,6 +211,7 @@ def request_payments(site: Site) -> None:
         user.press("Review payment", "sign")
         bank.error = NotSent(RejectReason.NOT_READY)
         user.press("Sign and pay", "asked_again", 400)
+        assert "NOT_READY" not in user.tab.inner_text("main")
         bank.error = None
         user.press("Try again", "sign")
 

@@ -38,6 +38,7 @@ from tallystick.services.books.payments.signed_actions import (
 from tallystick.services.books.web.browser_signatures import (
     build_signing_template_values,
     decode_signed_transaction,
+    describe_wallet_error,
     is_refusal,
     read_submit_form,
 )
@@ -216,9 +217,10 @@ async def _send_decision(
             signed, page_request.identity.token
         )
     except WalletError as error:
+        cause = describe_wallet_error(error)
         if is_refusal(error, form):
-            return _REJECTED_STATUS, f"Your decision was not accepted. {error.message}", 0
-        return 202, f"{error.message} {_UNCONFIRMED_MESSAGE}", 0
+            return _REJECTED_STATUS, f"Your decision was not accepted. {cause}", 0
+        return 202, f"{cause} {_UNCONFIRMED_MESSAGE}", 0
     except Exception:  # the decision may have been sent despite the error
         log.exception("unexpected error while submitting a decision")
         message = "An internal error occurred; see the books service's log."

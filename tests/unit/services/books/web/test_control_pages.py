@@ -77,7 +77,7 @@ def test_only_bank_and_supervisor_see_controls(bank):
 
 
 def test_role_holder_is_named_by_its_role_only_for_its_bank(bank):
-    label = f"Attester {bank.scenario.attester.account.hex()}"
+    label = f"Attester {bank.scenario.attester.account.hex()[:6]}…"
     staff = PageClient(bank.harness).sign_in(bank.harness.bank(bank.scenario.alice))
     assert label in staff.open("/accounts").text
     other_bank = PageClient(bank.harness).sign_in(bank.harness.bank(bank.scenario.shop))

@@ -344,7 +344,10 @@ def test_level_7_holds_the_message_back_and_the_case_says_that_nothing_is_blocke
         hold_back(gateway, name)
         assert "Clear or confirm" in gateway.decide_payment(name, "waive_step").text
         gateway.bank.decide(name, "confirm_hit")
-        assert "refused to block the amount with NOT_PERMITTED" in gateway.close_case(name).text
+        assert (
+            "block the amount. The account does not have permission"
+            in gateway.close_case(name).text
+        )
         gateway.decide_payment(name, "waive_step")
         assert gateway.close_case(name).status == 303
 

@@ -142,5 +142,5 @@ def test_payment_list_shows_state_at_end_of_day(clerk, scenario):
 
 def test_statement_shows_bank_and_year_of_each_entry(clerk, scenario):
     page = clerk.open(f"/accounts/{scenario.alice.account.hex()}/statement?period=2026-01")
-    assert f"{scenario.alice.account.hex()} at Alder Bank" in page.text
+    assert f"at Alder Bank Account {scenario.alice.account.hex()}" in page.text
     assert page.text.count("5 Jan 2026, 09:00:") == 5

@@ -96,7 +96,7 @@ def test_treasury_page_covers_the_settlement_account_and_the_root_account(day):
     assert text.count("Nordlicht Reederei") == 1
     accounts = day.staff.open("/accounts").text
     assert total in accounts
-    assert f"Settlement account {day.gateway.settlement.account.hex()}" in accounts
+    assert f"Settlement account {day.gateway.settlement.account.hex()[:6]}…" in accounts
 
 
 def test_list_has_one_row_per_payment_with_its_customers_and_current_status(day):

@@ -378,7 +378,7 @@ def test_case_says_why_the_ledger_refused_a_freeze(gateway, monkeypatch):
     with pytest.raises(OperationalError):
         bank.enforce()
     monkeypatch.undo()
-    assert "refused it with TOO_MANY_RESTRICTIONS" in gateway.close_case(name).text
+    assert RejectReason.TOO_MANY_RESTRICTIONS.sentence in gateway.close_case(name).text
     bank.enforce()
     assert gateway.close_case(name).status == 303
 

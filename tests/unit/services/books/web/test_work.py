@@ -55,9 +55,9 @@ def test_frozen_customer_is_not_taken_for_the_account_for_blocked_funds(gateway)
         gateway.seal(bank.scenario.make_restriction(bank.root, holder, RestrictionFlag.NO_DEBITS))
         gateway.fund(holder, 1_00)
         label = "Blocked funds" if holder is blocked else "Customer account"
-        assert (
-            f"{label} {holder.account.hex()}" in user.open(f"/accounts/{holder.account.hex()}").text
-        )
+        page = user.open(f"/accounts/{holder.account.hex()}")
+        assert f"{label} {holder.account.hex()}" in page.text
+        assert holder.account.hex() not in page.lead
 
 
 def test_case_is_opened_and_found_by_the_holders_name(gateway):
@@ -88,6 +88,7 @@ def test_payment_form_offers_only_accounts_that_can_pay(gateway):
     customer, blocked = bank.customer(), gateway.ledger.open(ALDER, tier=3)
     gateway.seal(bank.scenario.make_restriction(bank.root, blocked, RestrictionFlag.NO_DEBITS))
     gateway.fund(blocked, 1_00)
+    gateway.fund(bank.reviewer, 1_00)
 
     def read_payer_field(query=""):
         return html.fromstring(user.open(f"/pay{query}").html).get_element_by_id("payer")
