@@ -19,7 +19,9 @@ NAME = "Halvard Isenkrau"
 
 def route_without_instant_payments(gateway, payment):
     """Return the reason code of a payment to the gateway's own account: AC03 unless stopped."""
-    route = SimpleNamespace(customer=None, original=None, payee=gateway.account.account)
+    route = SimpleNamespace(
+        customer=None, original=None, obstacle=None, payee=gateway.account.account
+    )
     processor = SimpleNamespace(
         _ledger=AsyncMock(instant=SimpleNamespace(is_enabled=False)),
         _screening=gateway.screening,
