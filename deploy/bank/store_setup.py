@@ -27,6 +27,7 @@ from tallystick.services.compliance.screening.lists import (
 )
 from tallystick.services.compliance.screening.policy import Policy
 from tallystick.services.compliance.screening.signed_log import read_policy
+from tallystick.services.database.migration_runner import check_migration_allowed
 from tallystick.services.database.tables.interbank import HUB_CARDS
 from tallystick.services.fraud.screening import embargoes, list_import
 from tallystick.services.fraud.screening.entries import (
@@ -37,6 +38,7 @@ from tallystick.services.fraud.screening.entries import (
 from tallystick.services.iso.store.store_setup import prepare_store
 from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.authors import conceal_principal
+from tallystick.services.personal_data.holdings import has_holdings_table
 from tallystick.services.personal_data.identifiers import ledger_account_identifier
 from tallystick.services.personal_data.payee_directory import Entry
 from tallystick.services.personal_data.payee_entry import Payee, build_payee
@@ -88,13 +90,19 @@ class Store:
         """Return the current directory entries that have an identifier."""
 
         def find(connection: Connection, bank: int) -> Sequence[Entry]:
-            entries = payee_directory.find_entries(connection, self.vault, bank, [identifier])
+            is_migrated = has_holdings_table(connection)
+            entries = payee_directory.find_entries(
+                connection, self.vault, bank, [identifier], is_migrated=is_migrated
+            )
             return entries.get(identifier, ())
 
         return await self.read(find, ())
 
     async def replace_payees(self, old: Collection[Entry], new: Sequence[Payee]) -> None:
         """End some directory entries and add others, in one transaction."""
+        if not await self.database.read(has_holdings_table):
+            await check_migration_allowed(self.database, self.config.migrate_at_start)
+            await self.prepare()
         bank, vault, now_ms = self.context.bank, self.vault, unix_ms()
         author = conceal_principal(vault, "token:bank setup")
         shared = [payee.account for payee in new if payee.is_bank]

@@ -24,7 +24,11 @@ from tallystick.services.database.store.customer_payments import (
     load_customer_payments,
 )
 from tallystick.services.fraud.payment_record import CustomerKind, ObservedPayment, Party
-from tallystick.services.personal_data.holdings import CARRY_OVER_MS, HoldingGraph
+from tallystick.services.personal_data.holdings import (
+    CARRY_OVER_MS,
+    HoldingGraph,
+    has_holdings_table,
+)
 from tallystick.services.sql.batches import batched
 
 LATEST: Final = 2**63
@@ -47,7 +51,9 @@ class CustomerLookup:
         self._rows = load_customer_payments(snapshot.connection, ids)
         customer_accounts = {row.account for row in self._rows.values() if row.account}
         people = {row.person for row in self._rows.values() if row.person}
-        self._holdings = HoldingGraph(snapshot.connection, {*accounts, *customer_accounts, *people})
+        keys = {*accounts, *customer_accounts, *people}
+        is_migrated = has_holdings_table(snapshot.connection)
+        self._holdings = HoldingGraph(snapshot.connection, keys if is_migrated else ())
         self._links = _load_links(snapshot, {*accounts, *customer_accounts})
         query = _select_settlement_roles(snapshot.tables.controls.bank_roles)
         self._settlement_roles = defaultdict[int, list[tuple[int, bytes | None]]](list)

@@ -34,7 +34,7 @@ from tallystick.services.fraud.score_recorder import (
 )
 from tallystick.services.fraud.scorer import PaymentScorer, ScoredPayment
 from tallystick.services.fraud.settings_log import SettingsLog
-from tallystick.services.personal_data.holdings import HOLDINGS
+from tallystick.services.personal_data.holdings import HOLDINGS, has_holdings_table
 
 ModelLoader = Callable[[bytes], TrainedTrees | None]
 """Maps a model digest to the trained model, or to None for the online model."""
@@ -163,7 +163,10 @@ def _load_input_changes(snapshot: ReadSnapshot) -> _InputChanges:
         select(func.count()).where(*is_unlink, payments.reason == 0)
     )
     late = select(LATE_MESSAGES.c.position).where(LATE_MESSAGES.c.is_monitored)
-    has_holdings = snapshot.connection.scalar(select(HOLDINGS.c.entry).limit(1)) is not None
+    has_holdings = (
+        has_holdings_table(snapshot.connection)
+        and snapshot.connection.scalar(select(HOLDINGS.c.entry).limit(1)) is not None
+    )
     return _InputChanges(set(snapshot.connection.scalars(late)), bool(unlinks), has_holdings)
 
 

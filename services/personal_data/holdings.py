@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
-from sqlalchemy import Column, Connection, Index, LargeBinary, Table, select
+from sqlalchemy import Column, Connection, Index, LargeBinary, Table, inspect, select
 
 from tallystick.common.time_units import DAY_MS
 from tallystick.services.personal_data.person_keys import KEY_LIST
@@ -130,6 +130,13 @@ class HoldingGraph:
         first = min((start for start, _ in starts), default=None)
         holders = {customer for start, customer in starts if start == first}
         return holders.pop() if len(holders) == 1 else None
+
+
+def has_holdings_table(connection: Connection) -> bool:
+    """Return whether the store can record holders. A command can precede that migration."""
+    if HOLDINGS.name not in connection.info and inspect(connection).has_table(HOLDINGS.name):
+        connection.info[HOLDINGS.name] = True  # it is never dropped
+    return HOLDINGS.name in connection.info
 
 
 def read_account_holdings(connection: Connection, accounts: Iterable[bytes]) -> list[Holding]:

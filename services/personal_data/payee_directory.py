@@ -25,6 +25,7 @@ from sqlalchemy import (
     Table,
     bindparam,
     insert,
+    null,
     select,
     update,
 )
@@ -198,11 +199,12 @@ def find_entries(
     marks: Collection[str],
     *,
     ended: bool = False,
+    is_migrated: bool = True,
 ) -> Mapping[str, Sequence[Entry]]:
     """Return a bank's directory entries for each identifier, newest first.
 
     Identifiers without entries are omitted. With `ended`, replaced and removed entries are
-    included.
+    included. A command that can precede the migration passes `has_holdings_table` as `is_migrated`.
     """
     marks_by_token = _compute_search_tokens(vault, bank, marks)
     if not marks_by_token:
@@ -211,6 +213,9 @@ def find_entries(
     rows: dict[bytes, Row[Any]] = {}
     for batch in batched(marks_by_token):
         statement = _ALL_ENTRIES if ended else _CURRENT_ENTRIES
+        if not is_migrated:
+            columns = (column for column in statement.selected_columns if column.key != "holder")
+            statement = statement.with_only_columns(*columns, null().label("holder"))
         for row in connection.execute(statement, {"tokens": batch, "bank": bank}):
             rows[row.id] = row
             marks_by_entry[row.id].add(marks_by_token[row.token])
