@@ -16,7 +16,7 @@ from tallystick.cli.fraud.support import Config
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.clock import unix_ms
-from tallystick.common.errors import OperationalError, format_error
+from tallystick.common.errors import OperationalError, format_error, require_present
 from tallystick.deploy.compliance.fraud_folder import DEFAULT_CONFIG
 from tallystick.services.compliance.cases.blocked_amount_queries import (
     BlockedAmount,
@@ -368,10 +368,14 @@ def _run_for_bank(
         require_migrated_tables,
         resolve_bank,
     )
+    from tallystick.services.runtime.books_config import load_config as load_books_config
+    from tallystick.services.runtime.command_migration import apply_pending_migrations
 
     async def run_checked(books: Books) -> T:
         bank_id = resolve_bank(await books.load_banks(), bank)
         await books.database.read(require_migrated_tables)
+        books_file = require_present(settings.books, "the database is open without books.toml")
+        await apply_pending_migrations(books, load_books_config(books_file))
         return await operation(books, bank_id, settings)
 
     try:

@@ -67,6 +67,7 @@ from tallystick.services.personal_data.vault import open_vault
 from tallystick.services.runtime.books_config import BooksConfig
 from tallystick.services.runtime.books_config import load_config as load_books
 from tallystick.services.runtime.books_database import open_books
+from tallystick.services.runtime.command_migration import apply_pending_migrations
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.keys.external import ExternalSigner
@@ -173,6 +174,7 @@ class GatewayAdmin:
 
     async def trace_payments(self, text: str) -> list[PaymentTrace]:
         """Return the bank's payments with a UETR, ledger id, `TxId` or end-to-end id."""
+        await apply_pending_migrations(self.books, self.config)
         with closing(open_vault(self.config, self.settings.books)) as vault:
             return await self.books.run_query(load_traces, vault, text, unix_ms())
 
@@ -247,10 +249,11 @@ class GatewayAdmin:
             return await check.look_up(ids)
 
     async def _prepare_store(self) -> None:
-        """Create the tables if neither the gateway nor the books service has run yet."""
+        """Create or migrate the tables if no service of this release has run yet."""
         if await self.books.database.write(
             lambda connection: inspect(connection).has_table(HUB_CARDS.name)
         ):
+            await apply_pending_migrations(self.books, self.config)
             return
         with closing(open_vault(self.config, self.settings.books)) as vault:
             await self.books.database.write_durably(prepare_store, vault, self.books.genesis)

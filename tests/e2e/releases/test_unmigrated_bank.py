@@ -1,0 +1,27 @@
+"""Commands work on a bank of 0.5.0 before any service has migrated its database."""
+
+import shutil
+
+import pytest
+from typer.testing import CliRunner
+
+from recorded_costs import ROOT
+from tallystick.__main__ import app
+
+ARCHIVES = sorted((ROOT.parent / "shared/released/c512541").glob("level-9.t*"))
+IBAN = "DE89370400440532013000"
+FRAUD = "--config parties/bank-a/fraud/fraud.toml"
+COMMANDS = {
+    "replay": f"fraud replay {FRAUD}",
+    "freeze": f"fraud screening freeze {IBAN} --reason order --bank bank-a {FRAUD}",
+    "trace": "iso trace 07778e9f-b79b-4bd8-b903-50cbdd935b3b --config parties/bank-a/iso/iso.toml",
+}
+
+
+@pytest.mark.skipif(not ARCHIVES, reason="the data of earlier releases is missing")
+@pytest.mark.parametrize("name", COMMANDS)
+def test_command_precedes_the_services(tmp_path, monkeypatch, name):
+    shutil.unpack_archive(ARCHIVES[0], tmp_path)
+    monkeypatch.chdir(tmp_path)
+    result = CliRunner().invoke(app, COMMANDS[name].split(), catch_exceptions=False)
+    assert result.exit_code == 0, result.output
