@@ -90,7 +90,7 @@ from tallystick.services.iso.screening.screener import MessageScreening, start_s
 from tallystick.services.iso.store.limit_usage import store_limits
 from tallystick.services.iso.store.message_index import MessageIndexer
 from tallystick.services.iso.store.own_accounts import OwnAccounts
-from tallystick.services.iso.store.store_setup import check_safe_refunds_allowed, prepare_store
+from tallystick.services.iso.store.store_setup import prepare_store, require_upgraded_services
 from tallystick.services.iso.worker import CLAIM_MS, GatewayWorker, WorkerDependencies
 from tallystick.services.personal_data.payee_directory import find_accounts
 from tallystick.services.personal_data.vault import Vault
@@ -161,7 +161,7 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         await check_migration_allowed(database, settings.migrate_at_start)
         await write_when_reachable(database, prepare_store, vault, genesis)
         if config.safe_refunds:
-            await database.read(check_safe_refunds_allowed)
+            await database.read(require_upgraded_services)
         books = Books(database, genesis)
         writer = _build_responding_bank(config)
         zone = load_time_zone(settings.time_zone)

@@ -25,7 +25,7 @@ def prepare_store(connection: Connection, vault: Vault, genesis: Genesis) -> Non
     pair_with_key_database(connection, vault)
 
 
-def check_safe_refunds_allowed(connection: Connection) -> None:
+def require_upgraded_services(connection: Connection) -> None:
     """Raise `OperationalError` if an instance may pay invalid messages or refund blocked ones."""
     if is_earlier_release_connected(connection, SAFE_REFUNDS_LEVEL):
         raise OperationalError(

@@ -144,7 +144,7 @@ async def publish_until(height: int) -> None:
     await topic.publish(messages, end)
 
 
-def assert_committed(broker: FakeBroker, messages: list[Message]) -> None:
+def assert_committed_events(broker: FakeBroker, messages: list[Message]) -> None:
     for number, partition in enumerate(EVENTS):
         assert [record.value for record in broker.logs[partition].stable if record] == [
             message.value for message in messages if partition_for_key(message.key, 2) == number
@@ -162,14 +162,14 @@ async def test_events_arrive_once_despite_lost_markers(
     await publish_until(10)
     broker.leaderless, broker.is_committing = (), True
     await publish_until(last_height)
-    assert_committed(broker, make_messages(1, last_height))
+    assert_committed_events(broker, make_messages(1, last_height))
 
 
 async def test_events_are_published_again_after_position_is_deleted(broker: FakeBroker) -> None:
     await publish_until(2)
     del broker.logs[POSITION]
     await publish_until(2)
-    assert_committed(broker, make_messages(1, 2) * 2)
+    assert_committed_events(broker, make_messages(1, 2) * 2)
 
 
 def test_only_events_of_the_same_network_count_as_published() -> None:
