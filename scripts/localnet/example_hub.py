@@ -30,7 +30,7 @@ class ExampleHub:
 
     def __init__(self, database: Path) -> None:
         self._code = ModuleType("example_hub")
-        exec(compile(SOURCE.read_text(), SOURCE, "exec"), vars(self._code))  # noqa: S102
+        exec(compile(SOURCE.read_text(), SOURCE, "exec"), vars(self._code))  # noqa: S102  # our file
         vars(self._code).update(transaction=self._transaction)
         self._lock = threading.Lock()
         self._db = sqlite3.connect(database, check_same_thread=False)
