@@ -101,6 +101,7 @@ def migrate(config: BooksConfigFile, as_json: Json = False) -> None:
     The previous release's services may keep running, unless the upgrade guide says otherwise.
     """
     from tallystick.services.books.backup.key_reconciliation import prepare_databases
+    from tallystick.services.database.wide_numbers import widen_numbers
     from tallystick.services.runtime.books_database import open_books_reader
 
     async def apply_migrations() -> None:
@@ -110,6 +111,7 @@ def migrate(config: BooksConfigFile, as_json: Json = False) -> None:
             with closing(open_vault(settings, config)) as vault:
                 await prepare_databases(Books(books.database, books.genesis, vault=vault))
             await books.database.write_durably(create_lease_table)
+            await widen_numbers(books.database)
         finally:
             await books.database.close()
 

@@ -4,7 +4,6 @@ A release also runs on a later release's schema, unless a migration has called `
 CONTRIBUTING.md has the rules for migrations.
 """
 
-import logging
 from pathlib import Path
 from typing import Final
 
@@ -12,62 +11,56 @@ from alembic import command
 from alembic.config import Config
 from alembic.script import ScriptDirectory
 from sqlalchemy import Connection, column, inspect, select, table, text
-from sqlalchemy.exc import DBAPIError
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.personal_data.key_database import LOCK_TIMEOUT
+from tallystick.services.database.online_migration import (
+    build_pending_indexes,
+    has_pending_indexes,
+    run_with_brief_locks,
+)
 from tallystick.services.personal_data.vault import Vault
-from tallystick.services.sql.connections import Database, write_when_reachable
-from tallystick.services.sql.errors import get_sqlstate
+from tallystick.services.sql.connections import Database, run_after_commit, write_when_reachable
 
 VERSION_TABLE: Final = "kept_version"
 """The table in which Alembic records the applied revisions."""
 MIGRATIONS: Final = Path(__file__).with_name("migrations")
 _REQUIRED_TABLE: Final = "required_revisions"
-LOCK_WAIT_MS: Final = 500
-"""Shorter than PostgreSQL's `deadlock_timeout`, so that the migration yields to a payment."""
-RETRY_DELAY_S: Final = 2.0
-
-log = logging.getLogger("tallystick.books")  # in a command, structlog would write to stdout
 
 
 def migrate(connection: Connection, vault: Vault | None = None) -> None:
-    """Apply all pending migrations atomically, in the caller's transaction.
+    """Apply all pending migrations atomically, in the caller's transaction. The indexes of large
+    tables follow its commit (`online_migration`).
 
     Call `initialize_books` first, whose lock makes concurrent processes wait. `vault` encrypts data
     that earlier releases stored in plaintext, and is not needed for a new database. Raises
     `OperationalError` if the tables are from a newer release that is incompatible with this one.
     """
-    if has_pending_migrations(connection):
+    if _has_pending_revisions(connection):
         config = Config()
         config.set_main_option("script_location", str(MIGRATIONS))
         config.attributes |= {"connection": connection, "vault": vault}
         if connection.dialect.name == "postgresql":
-            _upgrade_under_traffic(connection, config)
+            run_with_brief_locks(connection, lambda: command.upgrade(config, "heads"))
         else:
             command.upgrade(config, "heads")
-
-
-def _upgrade_under_traffic(connection: Connection, config: Config) -> None:
-    """Retry until the tables are free. A statement that waits for a table's lock, such as during a
-    backup, makes every payment wait behind it.
-    """
-    connection.execute(text(f"SET LOCAL lock_timeout = {LOCK_WAIT_MS}"))
-    while True:
-        try:
-            with connection.begin_nested():
-                command.upgrade(config, "heads")
-            break
-        except DBAPIError as error:
-            if get_sqlstate(error) != LOCK_TIMEOUT:
-                raise
-        log.warning("the migration is waiting for a backup or another long transaction to end")
-        connection.execute(text(f"SELECT pg_sleep({RETRY_DELAY_S})"))
-    connection.execute(text("SET LOCAL lock_timeout = DEFAULT"))
+    if _lacks_indexes(connection):
+        run_after_commit(connection, build_pending_indexes)
 
 
 def has_pending_migrations(connection: Connection) -> bool:
     """Return whether the schema is older than this release's. Raises as `migrate` does."""
+    return _has_pending_revisions(connection) or _lacks_indexes(connection)
+
+
+def _lacks_indexes(connection: Connection) -> bool:
+    """Return whether indexes are still to be built, other than those of a later release."""
+    if not has_pending_indexes(connection):
+        return False
+    heads = ScriptDirectory(str(MIGRATIONS)).get_heads()
+    return _read_revisions(connection, VERSION_TABLE) <= set(heads)
+
+
+def _has_pending_revisions(connection: Connection) -> bool:
     scripts = ScriptDirectory(str(MIGRATIONS))
     known = {script.revision for script in scripts.walk_revisions()}
     if not _read_revisions(connection, _REQUIRED_TABLE) <= known:

@@ -12,7 +12,7 @@ pools, threads and durability. Queries and the wording of database errors are in
 import asyncio
 import math
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
@@ -23,7 +23,7 @@ from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
 import structlog
 from sqlalchemy import Connection, Engine, text
 from sqlalchemy.ext.asyncio import AsyncEngine
-from sqlalchemy.util.concurrency import greenlet_spawn
+from sqlalchemy.util.concurrency import await_only, greenlet_spawn
 
 from tallystick.common.background_tasks import run_detached
 from tallystick.common.errors import OperationalError
@@ -46,7 +46,9 @@ _log = structlog.get_logger("tallystick.books")
 
 P = ParamSpec("P")
 T = TypeVar("T")
+SessionWork = Callable[[Any], Awaitable[None]]
 
+_AFTER_COMMIT: Final = "after_commit"
 _IS_PRIMARY_REQUIRED: Final = ContextVar("is_primary_required", default=False)
 
 READERS: Final = 4
@@ -149,6 +151,11 @@ def require_primary() -> Iterator[None]:
         yield
     finally:
         _IS_PRIMARY_REQUIRED.reset(token)
+
+
+def run_after_commit(connection: Connection, step: SessionWork) -> None:
+    """Have a PostgreSQL write call `step` with its asyncpg connection, outside any transaction."""
+    connection.info[_AFTER_COMMIT].append(step)
 
 
 def open_database(url: str, replica: str = "", cache_kb: int = CACHE_KB) -> Database:
@@ -471,7 +478,11 @@ class PostgresDatabase:
             with engine.sync_engine.connect() as connection:
                 try:
                     self._check_new_connection(engine, connection)
-                    return changes.commit_and_publish(connection, run_until_commit, publish)
+                    steps = connection.info[_AFTER_COMMIT] = list[SessionWork]()
+                    result = changes.commit_and_publish(connection, run_until_commit, publish)
+                    for step in steps:
+                        await_only(step(driver))
+                    return result
                 finally:
                     self._committing.discard(driver)
 

@@ -109,6 +109,8 @@ def get_sqlstate(error: BaseException) -> str:
     any other error.
     """
     cause: Any = getattr(error, "orig", None) or error
+    if type(cause).__name__ == "InvalidCachedStatementError":
+        return "40001"  # a migration has changed a column's type, and a retry prepares it again
     state = getattr(cause, "sqlstate", None)
     if state:
         return str(state)

@@ -55,7 +55,7 @@ def token_columns() -> list[Column[bytes]]:
 MESSAGES: Final = Table(
     "iso_messages",
     STORE,
-    Column("number", Integer, primary_key=True),
+    Column("number", NUMBER, primary_key=True),
     Column("key", LargeBinary, nullable=False, unique=True),
     Column("file", NUMBER, nullable=False),
     Column("name", String(24), nullable=False),
@@ -112,7 +112,7 @@ ANSWERS: Final = Table(
     "iso_answers",
     STORE,
     Column("id", String(35), primary_key=True),
-    Column("message", Integer, nullable=False),
+    Column("message", NUMBER, nullable=False),
     Column("status", String(4), nullable=False),
     Column("sealed", LargeBinary, nullable=False),
     Column("made_ms", NUMBER, nullable=False),
@@ -127,6 +127,8 @@ ANSWERS: Final = Table(
 Index("iso_answers_of", ANSWERS.c.message)
 _STAGED: Final = ANSWERS.c.staged == 1
 Index("iso_answers_staged", ANSWERS.c.id, sqlite_where=_STAGED, postgresql_where=_STAGED)
+IS_REPORT: Final = ANSWERS.c.status == literal_column("'RPRT'")
+Index("iso_answers_reports", ANSWERS.c.made_ms, sqlite_where=IS_REPORT, postgresql_where=IS_REPORT)
 
 LEGACY_ORDERS: Final = Table(
     "iso_legacy_orders",

@@ -3,6 +3,8 @@
 import sqlalchemy as sa
 from alembic import op
 
+from tallystick.services.database.online_migration import create_index_online
+
 revision = "message_inquiries"
 down_revision = "urgent_messages"
 
@@ -11,15 +13,11 @@ def upgrade() -> None:
     for table in ("iso_messages", "passed_messages"):
         for column in ("instruction_token", "message_token"):
             op.add_column(table, sa.Column(column, sa.LargeBinary))
-            op.create_index(f"{table}_{column}", table, [column])
+            create_index_online(f"{table}_{column}", table, [column])
     op.add_column("iso_messages", sa.Column("unproven_id", sa.LargeBinary))
     op.add_column("iso_messages", sa.Column("unproven_ms", sa.BigInteger))
     op.add_column("iso_messages", sa.Column("is_resolved_as_paid", sa.Boolean))
-    _create_partial_index("iso_messages_unproven", "unproven_id", "unproven_id IS NOT NULL")
+    is_unproven = "unproven_id IS NOT NULL"
+    create_index_online("iso_messages_unproven", "iso_messages", ["unproven_id"], is_unproven)
     is_open_request = "due_ms IS NOT NULL AND substr(name, 1, 8) = 'pacs.028'"
-    _create_partial_index("iso_messages_requests", "due_ms", is_open_request)
-
-
-def _create_partial_index(name: str, column: str, condition: str) -> None:
-    where = sa.text(condition)
-    op.create_index(name, "iso_messages", [column], sqlite_where=where, postgresql_where=where)
+    create_index_online("iso_messages_requests", "iso_messages", ["due_ms"], is_open_request)

@@ -20,7 +20,7 @@ from sqlalchemy import insert, inspect, select, text
 from localnet.waiting import TIMEOUT_S
 from tallystick.common.errors import OperationalError
 from tallystick.services.books.backup.key_reconciliation import prepare_databases
-from tallystick.services.database import migration_runner, migrations, tables
+from tallystick.services.database import migration_runner, migrations, online_migration, tables
 from tallystick.services.database.migration_runner import (
     VERSION_TABLE,
     check_migration_allowed,
@@ -145,7 +145,7 @@ async def test_blocked_migration_lets_other_transactions_pass(server, tmp_path, 
     scripts = copytree(migration_runner.MIGRATIONS, tmp_path / "migrations")
     (scripts / "versions/next.py").write_text(NEXT_REVISION.format(required="payees"))
     monkeypatch.setattr(migration_runner, "MIGRATIONS", scripts)
-    monkeypatch.setattr(migration_runner, "RETRY_DELAY_S", 0.1)
+    monkeypatch.setattr(online_migration, "RETRY_DELAY_S", 0.1)
     backup = await connect(url, "read-write", {})
     async with asyncio.timeout(TIMEOUT_S), backup.transaction():
         await backup.execute("LOCK notes IN ACCESS SHARE MODE")

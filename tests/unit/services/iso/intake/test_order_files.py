@@ -3,10 +3,13 @@
 from dataclasses import replace
 
 import pytest
+from alembic.operations import Operations
+from alembic.runtime.migration import MigrationContext
 from sqlalchemy import text as sql
 
 from tallystick.network.iso20022.messages import iter_messages
-from tallystick.services.database.tables.gateway import SearchTokens
+from tallystick.services.database.migrations.versions import iso_legacy_orders
+from tallystick.services.database.tables.gateway import MESSAGES, SearchTokens
 from tallystick.services.iso.intake import file_intake, legacy_orders
 from tallystick.services.iso.messages.message_ids import derive_legacy_key, derive_message_key
 from tallystick.services.iso.store import message_store
@@ -39,24 +42,12 @@ async def store_with_legacy_keys(gateway, text: str) -> None:
     await gateway.database.write_durably(message_store.release_file, 1, gateway.now_ms)
 
 
-def remove_index(connection) -> None:
-    """Return the schema to its state before the upgrade."""
-    for table in ("iso_legacy_orders", "iso_outbox", "iso_notified", "iso_former_accounts"):
-        connection.execute(sql(f"DROP TABLE {table}"))
-    for table in ("iso_messages", "passed_messages"):
-        for column in SearchTokens._fields:
-            connection.execute(sql(f"DROP INDEX {table}_{column}"))
-            connection.execute(sql(f"ALTER TABLE {table} DROP COLUMN {column}"))
-    for column in ("screened_ms", "delivered_ms"):
-        connection.execute(sql(f"ALTER TABLE passed_messages DROP COLUMN {column}"))
-    for index in ("urgent", "requests", "unproven"):
-        connection.execute(sql(f"DROP INDEX iso_messages_{index}"))
-    for column in ("is_urgent", "unproven_id", "unproven_ms", "is_resolved_as_paid"):
-        connection.execute(sql(f"ALTER TABLE iso_messages DROP COLUMN {column}"))
-    for column in ("refused_by", "refusal_code"):
-        connection.execute(sql(f"ALTER TABLE iso_messages DROP COLUMN {column}"))
-    connection.execute(sql("DELETE FROM kept_version WHERE version_num = 'peer_refusals'"))
-    connection.execute(sql("INSERT INTO kept_version VALUES ('iso_gateway'), ('passed1')"))
+def migrate_legacy_orders(connection) -> None:
+    """Repeat the migration that finds the stored orders, which have no search tokens yet."""
+    connection.execute(sql("DROP TABLE iso_legacy_orders"))
+    connection.execute(MESSAGES.update().values(SearchTokens()._asdict()))
+    with Operations.context(MigrationContext.configure(connection)):
+        iso_legacy_orders.upgrade()
 
 
 async def restart_gateway(bank) -> None:
@@ -69,7 +60,7 @@ async def upgrade_after_paying(gateway, *texts: str) -> None:
     for text in texts:
         await store_with_legacy_keys(gateway, text)
     await gateway.process_due()
-    await gateway.database.write_durably(remove_index)
+    await gateway.database.write_durably(migrate_legacy_orders)
     await restart_gateway(gateway)
 
 
