@@ -17,7 +17,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Final
 
-from aiohttp import MultipartWriter, web
+from aiohttp import web
 from prometheus_client import CollectorRegistry
 
 from tallystick.common import tracing
@@ -34,7 +34,6 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.server.http import common_routes
 from tallystick.server.http.access_control import AccessControl
-from tallystick.server.http.content_negotiation import choose_media_type
 from tallystick.server.http.error_responses import ErrorStyle
 from tallystick.server.http.metrics import METRICS_MEDIA_TYPES, metrics_response
 from tallystick.server.http.middleware import PRINCIPAL, MiddlewareDependencies, make_application
@@ -53,7 +52,9 @@ from tallystick.services.iso.intake.inbox import Inbox
 from tallystick.services.iso.messages.instant_terms import FINAL_WITHIN_S, is_time_critical
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.metrics import GatewayMetrics
+from tallystick.services.iso.response_body import MULTIPART, XML, build_response, stream_response
 from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.report_store import REPORT_REQUEST
 from tallystick.services.iso.worker import GatewayWorker
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.connections import Database
@@ -61,13 +62,10 @@ from tallystick.services.sql.leases import read_clock_ms
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.secret_file import read_secret_text
 
-XML: Final = "application/xml"
-MULTIPART: Final = "multipart/mixed"
 POLL_INTERVAL_S: Final = 1.0
 """Interval at which a waiting request polls for its payment's outcome if it is not notified."""
 FIRST_POLL_S: Final = 5.0
 """Delay before the first poll for a new message, which rarely ends before its request waits."""
-DECLARATION_END: Final = b"?>\n"
 
 ERROR_STYLE: Final = ErrorStyle(
     failed="The gateway failed to process the request. See its log for the cause.",
@@ -183,7 +181,7 @@ def _grant_implied_scope(
         422: "No message was executed. An admi.002 or pain.002 names the cause.",
     },
 )
-async def _submit_messages(request: web.Request) -> web.Response:
+async def _submit_messages(request: web.Request) -> web.StreamResponse:
     """Submit ISO 20022 messages. The gateway waits a few seconds and then responds with the current
     status. Resending the same request body returns the same status, or the final status if it is
     known by then.
@@ -205,15 +203,18 @@ async def _submit_messages(request: web.Request) -> web.Response:
             )
             return web.Response(status=422, body=refusal, content_type=XML)
         if not (result.numbers or result.repeated):  # the answers to offers
-            return _build_response(request, [])
+            return build_response(request, [])
         parts.worker.accept(result, is_request=True)
         deadline_s = time.monotonic() + answer_s
+        numbers = [*result.repeated, *result.numbers, *result.copies]
+        if REPORT_REQUEST.encode() in body:
+            await _wait_until_answered(parts, numbers, answer_s)
+            return await stream_response(request, parts.answers.iter_contents(numbers))
         if not (result.repeated or result.copies):  # the worker's responses save a read
             timeout_s = min(FIRST_POLL_S, answer_s)
             if responses := await parts.answers.wait_for_final_responses(result.numbers, timeout_s):
-                return _build_response(request, responses)
-        numbers = [*result.repeated, *result.numbers, *result.copies]
-        return _build_response(
+                return build_response(request, responses)
+        return build_response(
             request, await _await_responses(parts, numbers, deadline_s - time.monotonic())
         )
 
@@ -251,7 +252,7 @@ async def _get_status_reports(request: web.Request) -> web.Response:
     if Scope.GATEWAY not in request[PRINCIPAL].scopes:
         documents, now = parts.answers.documents, datetime.now(UTC)
         reports = [documents.conceal_block(report, uetr, now) for report in reports]
-    return _build_response(request, reports)
+    return build_response(request, reports)
 
 
 async def _load_latest_reports(
@@ -275,6 +276,13 @@ async def _load_latest_reports(
 async def _await_responses(
     parts: GatewayApiDependencies, numbers: Sequence[int], timeout_s: float
 ) -> list[bytes]:
+    await _wait_until_answered(parts, numbers, timeout_s)
+    return await parts.answers.read_contents(numbers)
+
+
+async def _wait_until_answered(
+    parts: GatewayApiDependencies, numbers: Sequence[int], timeout_s: float
+) -> None:
     """Wait up to `timeout_s` for final responses to these messages, and report the rest as
     pending.
     """
@@ -288,29 +296,6 @@ async def _await_responses(
         await parts.answers.wait_for_final_responses(
             open_numbers, min(POLL_INTERVAL_S, remaining_s)
         )
-    return await parts.answers.read_contents(numbers)
-
-
-def _build_response(request: web.Request, messages: Sequence[bytes]) -> web.Response:
-    """Return one MIME part per message if the client prefers that. Otherwise return XML, in which
-    multiple messages are wrapped in an `<Answers>` element.
-    """
-    if choose_media_type(request.headers, (XML, MULTIPART)) == MULTIPART:
-        if not messages:  # RFC 2046 requires at least one part
-            return web.Response(status=204)
-        writer = MultipartWriter("mixed")
-        for message in messages:
-            writer.append(message, {"Content-Type": XML})
-        return web.Response(body=writer)
-    if len(messages) == 1:
-        return web.Response(body=messages[0], content_type=XML)
-    documents = [message.partition(DECLARATION_END)[2] for message in messages]
-    body = (
-        b'<?xml version="1.0" encoding="UTF-8"?>\n<Answers>\n'
-        + b"".join(documents)
-        + b"</Answers>\n"
-    )
-    return web.Response(body=body, content_type=XML)
 
 
 def _authorize_caller(request: web.Request) -> GatewayApiDependencies:

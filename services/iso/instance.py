@@ -37,6 +37,7 @@ from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.peer_backlog import PeerBacklog
 from tallystick.services.iso.payment.pending_watch import PendingWatch
 from tallystick.services.iso.reports.notifications import Notifier
+from tallystick.services.iso.reports.report_pages import ReportPages
 from tallystick.services.iso.status.comparison import get_id_status
 from tallystick.services.iso.store import message_store, store_ownership
 from tallystick.services.iso.store.message_index import MessageIndexer
@@ -77,6 +78,7 @@ class RunningGateway:
     freezes: FreezeWatch
     offers: OfferStatuses
     instant_inbox: Inbox | None
+    reports: ReportPages
 
     async def run(self) -> None:
         """Run until cancelled or a task fails, and then drain."""
@@ -103,7 +105,9 @@ class RunningGateway:
         """Run the jobs that one instance does for all."""
         jobs = self.delivery, self.notifier, self.lost_messages, self.indexer, self.returns
         await _run_together(
-            job.run() for job in (*jobs, self.backlog, self.freezes, self.offers) if job
+            job.run()
+            for job in (*jobs, self.backlog, self.freezes, self.offers, self.reports)
+            if job
         )
 
 

@@ -235,6 +235,7 @@ async def _assemble_gateway(
         FreezeWatch(inquiries.ledger.restrictions, inquiries.ledger.refusals, unix_ms),
         statuses,
         instant_inbox,
+        inquiries.pages,
     )
 
 

@@ -45,6 +45,7 @@ from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import CallBatcher
 from tallystick.services.iso.store.message_queries import Traffic
+from tallystick.services.iso.store.report_store import split_off_requests
 from tallystick.services.iso.store.unproven_messages import record_unproven
 from tallystick.services.personal_data.vault import CorruptRecord, Vault
 from tallystick.services.runtime.retries import sleep_unless_stopped
@@ -206,8 +207,9 @@ class GatewayWorker:
             elif rows := await self._select_batch(lane):
                 for later_lane in self._lanes[self._lanes.index(lane) + 1 :]:
                     later_lane.yield_until_s = now_s + YIELD_S
-                parsed = lane.start((row.number for row in rows), time.monotonic())
-                group.create_task(self._run_batch(lane, rows, parsed))
+                for batch in split_off_requests(rows):
+                    parsed = lane.start((row.number for row in batch), time.monotonic())
+                    group.create_task(self._run_batch(lane, batch, parsed))
 
     async def _run_batch(
         self,

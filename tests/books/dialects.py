@@ -29,6 +29,7 @@ DIALECT_TESTS = tuple(
         "fraud/test_instances.py",
         "fraud/test_stream_scorer.py",
         "iso/delivery/test_receiving_budget.py",
+        "iso/reports/test_report_pages.py",
         "iso/test_tracing.py",
         "personal_data/test_key_upgrade.py",
         "personal_data/test_vault.py",

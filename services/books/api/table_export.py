@@ -14,9 +14,8 @@ from zoneinfo import ZoneInfo
 
 from aiohttp import hdrs, web
 
-from tallystick.common.errors import OperationalError
-from tallystick.network.wire.errors import Refused, bad_request_error
-from tallystick.server import bounds as common
+from tallystick.network.wire.errors import bad_request_error
+from tallystick.server.http.streaming import Chunks, stream_chunks
 from tallystick.server.ratelimit.quotas import ConcurrencyLimit
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.spreadsheets.cells import Column, Row
@@ -30,7 +29,6 @@ from tallystick.services.books.api.spreadsheets.csv_writer import (
 from tallystick.services.books.api.spreadsheets.xlsx_writer import Workbook
 
 RowPages: TypeAlias = AsyncIterator[Sequence[Row]]
-Chunks: TypeAlias = AsyncIterator[str] | AsyncIterator[bytes]
 
 XLSX_CONTENT_TYPE: Final = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"
 CONTENT_TYPES: Final = {"csv": "text/csv", "xlsx": XLSX_CONTENT_TYPE}
@@ -119,19 +117,3 @@ async def _stream_workbook(table: Table, zone: ZoneInfo) -> AsyncIterator[bytes]
         with path.open("rb") as stream:
             while chunk := await asyncio.to_thread(stream.read, _CHUNK_BYTES):
                 yield chunk
-
-
-async def stream_chunks(request: web.Request, response: web.StreamResponse, chunks: Chunks) -> None:
-    """Stream the chunks to the client, writing each one when the previous one has nearly
-    drained.
-    """
-    await response.prepare(request)
-    try:
-        async for chunk in chunks:
-            async with asyncio.timeout(common.ANSWER_READ_S):
-                await response.write(chunk.encode() if isinstance(chunk, str) else chunk)
-        await response.write_eof()
-    except (TimeoutError, OSError, OperationalError, Refused) as error:
-        if request.transport is not None:
-            request.transport.abort()  # the client must not mistake this for a complete file
-        raise ConnectionResetError(f"export interrupted: {error}") from None

@@ -14,6 +14,7 @@ from aiohttp import hdrs, web
 from tallystick.network.wire.errors import bad_request_error
 from tallystick.server.http.content_negotiation import choose_media_type
 from tallystick.server.http.parameters import parse_path_bytes
+from tallystick.server.http.streaming import Chunks, stream_chunks
 from tallystick.services.books.api import schemas, serializers, table_export
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.etag_responses import set_freshness_headers
@@ -30,10 +31,8 @@ from tallystick.services.books.api.route_terms import (
 from tallystick.services.books.api.spreadsheets.csv_writer import PLAIN
 from tallystick.services.books.api.table_export import (
     EXPORTS,
-    Chunks,
     Table,
     iter_table_chunks,
-    stream_chunks,
 )
 from tallystick.services.books.statements.periods import (
     StatementPeriod,

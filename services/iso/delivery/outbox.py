@@ -163,7 +163,8 @@ class Outbox:
                     loaded = [entry for entry, data in contents.items() if data]
                     record = partial(outbox_store.lock_entries, entries=loaded)
                     await self._write_files(folder, files, record)
-            has_more = len(entries) == BATCH_MAX and bool(contents)
+            is_full = len(entries) == BATCH_MAX or any(entry.report_bytes for entry in entries)
+            has_more = is_full and bool(contents)
 
     async def _claim(self, kinds: Sequence[Kind], limit: int, claim_ms: int) -> list[OutboxEntry]:
         run = self._database.write if claim_ms else self._database.read

@@ -2,10 +2,11 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
+from itertools import groupby
 from typing import Final
 
 import structlog
@@ -36,6 +37,7 @@ from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import SharedLookup
 from tallystick.services.iso.store.message_numbers import get_row_number
 from tallystick.services.iso.store.outbox_store import OutboxEntry, add_entries
+from tallystick.services.iso.store.report_store import REPORT_REQUEST, REPORT_STATUS
 from tallystick.services.iso.store.stored_messages import (
     ANSWER_PURPOSE,
     decrypt_intact,
@@ -149,7 +151,7 @@ class GatewayResponses:
 
         def add_interim_responses(connection: Connection) -> list[OutboxEntry]:
             stored = message_store.add_interim_responses(connection, encrypted, supersede)
-            return [_to_entry(response.id, response.message) for response in stored]
+            return [build_entry(response.id, response.message) for response in stored]
 
         # A call may repeat a stored response, so no file is staged in advance.
         self._count_responses(replies, await self._outbox.add("out", add_interim_responses))
@@ -170,7 +172,7 @@ class GatewayResponses:
 
         def add_final_responses(connection: Connection) -> list[OutboxEntry]:
             stored = message_store.add_final_responses(connection, encrypted)
-            return [_to_entry(response.id, response.message) for response in stored]
+            return [build_entry(response.id, response.message) for response in stored]
 
         files = {f"{reply.number}.xml": reply.content for reply in replies}
         entries = await self._outbox.add("out", add_final_responses, files)
@@ -189,6 +191,12 @@ class GatewayResponses:
         if numbers:
             await self._database.write_durably(message_store.mark_complete, numbers)
             self._notify_waiters({number: [] for number in numbers})
+
+    async def announce_report(self, number: int, page_count: int) -> None:
+        """Start to deliver the pages with which `ReportPages` has completed a request."""
+        self.metrics.responses.labels(REPORT_STATUS).inc(page_count)
+        await self._outbox.flush("out")
+        self._notify_waiters({number: []})
 
     async def republish(self, numbers: Sequence[int]) -> None:
         """Add the responses to these messages to the outbox again, or their corrections."""
@@ -221,7 +229,8 @@ class GatewayResponses:
     async def _load_contents(self, entries: Sequence[OutboxEntry]) -> Contents:
         """Return the content of outbox entries. Superseded and erased responses have none."""
         numbers = {int.from_bytes(entry.source) for entry in entries if entry.sealed is None}
-        by_message = await self._database.read(message_store.read_responses_by_row, numbers)
+        names = [entry.name for entry in entries]
+        by_message = await self._database.read(message_store.read_responses_by_row, numbers, names)
         responses = {response.id: response for group in by_message.values() for response in group}
         records: dict[OutboxEntry, EncryptionInput] = {}
         for entry in entries:
@@ -307,6 +316,21 @@ class GatewayResponses:
         for number, reply in (await self._build_corrections(rows)).items():
             contents[number] = [reply.content]
         return [content for number in numbers for content in contents.get(number, ())]
+
+    async def iter_contents(self, numbers: Sequence[int]) -> AsyncIterator[bytes]:
+        """Like `read_contents`, but load the pages of reports one at a time."""
+        rows = await self._rows.list_values(numbers)
+        requests = {row.number for row in rows if row.name.startswith(REPORT_REQUEST)}
+        for is_report, group in groupby(numbers, key=lambda number: number in requests):
+            if is_report:
+                for entry in await self._database.read(_list_entries, list(group)):
+                    if page := (await self._load_contents([entry]))[entry]:
+                        yield page
+                    else:
+                        raise message_store.MessageLost("a report is lost; request it again")
+            else:
+                for content in await self.read_contents(list(group)):
+                    yield content
 
     async def _read_rows(self, numbers: Sequence[int]) -> dict[int, message_store.MessageRow]:
         rows = await self._database.read(message_store.read_messages, numbers)
@@ -456,11 +480,12 @@ class GatewayResponses:
         return datetime.fromtimestamp(self._now_ms() / 1000, UTC)
 
 
-def _to_entry(response_id: str, message_number: int) -> OutboxEntry:
+def build_entry(response_id: str, message_number: int) -> OutboxEntry:
+    """Return the outbox entry of a stored response."""
     return OutboxEntry("out", response_id, get_row_number(message_number).to_bytes(8))
 
 
 def _list_entries(connection: Connection, numbers: Sequence[int]) -> list[OutboxEntry]:
     """Return the entries of the current responses to these messages."""
-    groups = message_store.read_responses(connection, numbers).values()
-    return [_to_entry(response.id, response.message) for group in groups for response in group]
+    groups = message_store.read_responses(connection, numbers, page_ids=()).values()
+    return [build_entry(response.id, response.message) for group in groups for response in group]

@@ -1,5 +1,6 @@
 """Assembles the components that answer inquiries."""
 
+from tallystick.common.clock import unix_ms
 from tallystick.services.iso.delivery.offer_statuses import OfferStatuses
 from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.inquiries.payment_finder import PaymentFinder
@@ -11,6 +12,7 @@ from tallystick.services.iso.inquiries.shared_reads import SharedReads
 from tallystick.services.iso.inquiries.stored_statuses import StoredStatuses
 from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
 from tallystick.services.iso.reports.account_reports import Reporter
+from tallystick.services.iso.reports.report_pages import ReportPages
 
 
 def build_inquiry_handler(
@@ -46,4 +48,5 @@ def build_inquiry_handler(
         wallet.account,
         requested,
         incoming.offers,
+        ReportPages(books.database, vault, responses, unix_ms),
     )

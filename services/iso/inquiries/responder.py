@@ -68,6 +68,7 @@ from tallystick.services.iso.messages.status_requests import build_status_reques
 from tallystick.services.iso.payment.payment_lookup import describe_gap, find_settled_payments
 from tallystick.services.iso.payment.payment_processor import Ledger
 from tallystick.services.iso.reports.account_reports import Reporter
+from tallystick.services.iso.reports.report_pages import ReportPages
 from tallystick.services.iso.reports.report_requests import generate_requested_reports
 from tallystick.services.iso.status.comparison import get_id_status
 from tallystick.services.iso.status.refunds import needs_cover
@@ -136,6 +137,7 @@ class InquiryHandler:
     """The ledger account that the gateway pays from."""
     statuses: RequestedStatuses
     offers: ReceivedOffers
+    pages: ReportPages
 
     async def answer(
         self, inquiries: Sequence[tuple[message_store.MessageRow, Message]]
@@ -168,7 +170,10 @@ class InquiryHandler:
             case RecallResolution() as resolution:
                 await self._forward_recall_response(row, message, resolution, results)
             case ReportRequest():
-                results.final += await self._build_report_replies(row, message)
+                pages = generate_requested_reports(self.reporter, message, get_arrival_time(row))
+                if not await self.pages.send(row, pages):
+                    rejection = self._build_rejection(row, message, "RPRT", "none", NO_REPORT_TEXT)
+                    results.final.append(rejection)
             case BusinessDayRequest() as query:
                 await self._handle_business_day_request(row, message, query, results)
             case StatusReport() as report if self.offers.is_enabled:
@@ -226,22 +231,6 @@ class InquiryHandler:
         now = datetime.fromtimestamp(now_ms / 1_000, UTC)
         content = build_business_day_file(self.responder, message, days, now, message_id)
         results.final.append(Reply(row, "RPRT", message_id, content))
-
-    async def _build_report_replies(
-        self, row: message_store.MessageRow, message: Message
-    ) -> list[Reply]:
-        """Return the requested reports, or an admi.002 if there are none."""
-        files = [
-            file
-            async for file in generate_requested_reports(
-                self.reporter, message, get_arrival_time(row)
-            )
-        ]
-        replies = [
-            Reply(row, "RPRT", response_message_id(row.key, str(index)), file.content)
-            for index, file in enumerate(files)
-        ]
-        return replies or [self._build_rejection(row, message, "RPRT", "none", NO_REPORT_TEXT)]
 
     def _build_rejection(
         self,

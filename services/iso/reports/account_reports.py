@@ -9,6 +9,7 @@ Each page is a separate query, so memory use and transactions stay small on a bu
 never change, so the pages are consistent and a repeated report has the same ids.
 """
 
+import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from datetime import date, datetime, timedelta
@@ -210,9 +211,8 @@ class Reporter:
                     original_query,
                 )
                 response_header = build_response_header(self.by, header, name, now, message_id)
-                yield ReportFile(
-                    message_id, build_report_file(self.by.agent, report, response_header)
-                )
+                write = partial(build_report_file, self.by.agent, report, response_header)
+                yield ReportFile(message_id, await asyncio.to_thread(write))
                 if report_page.next is None:
                     break
                 cursor, page_number = report_page.next, page_number + 1

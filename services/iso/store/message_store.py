@@ -28,7 +28,13 @@ from sqlalchemy.exc import IntegrityError
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.messages import Message
 from tallystick.services.database.tables.customers import CUSTOMER_PAYMENTS
-from tallystick.services.database.tables.gateway import ANSWERS, IS_URGENT, MESSAGES, State
+from tallystick.services.database.tables.gateway import (
+    ANSWERS,
+    IS_REPORT,
+    IS_URGENT,
+    MESSAGES,
+    State,
+)
 from tallystick.services.iso.store.message_numbers import (
     build_number,
     get_row_number,
@@ -393,21 +399,27 @@ def add_interim_responses(
 
 
 def read_responses(
-    connection: Connection, numbers: Sequence[int]
+    connection: Connection, numbers: Sequence[int], page_ids: Sequence[str] | None = None
 ) -> dict[int, list[EncryptedResponse]]:
     """Return each message's final responses, or its interim ones if there is no final one."""
-    responses = read_responses_by_row(connection, list_row_numbers(numbers))
+    responses = read_responses_by_row(connection, list_row_numbers(numbers), page_ids)
     return {number: responses[number] for number in numbers if number in responses}
 
 
 def read_responses_by_row(
-    connection: Connection, row_numbers: Iterable[int]
+    connection: Connection, row_numbers: Iterable[int], page_ids: Sequence[str] | None = None
 ) -> dict[int, list[EncryptedResponse]]:
-    """Like `read_responses`, for whichever messages have these row numbers now."""
+    """Like `read_responses`, for whichever messages have these row numbers now.
+
+    Given `page_ids`, all other pages of reports are returned without their content.
+    """
+    sealed: ColumnElement[bytes] = ANSWERS.c.sealed
+    if page_ids is not None:
+        sealed = case((~IS_REPORT | ANSWERS.c.id.in_(page_ids), sealed), else_=b"").label("sealed")
     by_message: dict[int, list[EncryptedResponse]] = defaultdict(list)
     for group in _iter_chunks(set(row_numbers)):
         query = (
-            select(ANSWERS, MESSAGES.c.people, MESSAGES.c.file)
+            select(*ANSWERS.c["id", "message", "status"], sealed, *MESSAGES.c["people", "file"])
             .join(MESSAGES, MESSAGES.c.number == ANSWERS.c.message)
             .where(ANSWERS.c.message.in_(group))
             .order_by(ANSWERS.c.made_ms, ANSWERS.c.id)

@@ -12,7 +12,7 @@ from sqlalchemy import Connection, Executable, bindparam, delete, exists, func, 
 from sqlalchemy.dialects import postgresql, sqlite
 
 from tallystick.services.database.store import payment_traces
-from tallystick.services.database.tables.gateway import MESSAGES, OUTBOX
+from tallystick.services.database.tables.gateway import ANSWERS, IS_REPORT, MESSAGES, OUTBOX
 from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.store.interbank_store import State, decode_key
 from tallystick.services.personal_data.person_keys import KEY_LIST
@@ -28,6 +28,8 @@ INCOMING_KINDS: Final[tuple[Kind, ...]] = ("received", "credited")
 
 BOOKINGS_MAX: Final = 5_000
 """Number of booked entries after which no further message is loaded at the same time."""
+REPORT_BYTES_MAX: Final = 200_000
+"""The same for the stored size of requested reports, which may be compressed."""
 
 _UPSERT_BY_DIALECT: Final = {
     dialect: statement.on_conflict_do_update(
@@ -41,7 +43,12 @@ _UPSERT_BY_DIALECT: Final = {
         ("postgresql", postgresql.insert(OUTBOX)),
     )
 }
-_ENTRIES: Final = select(OUTBOX).order_by(OUTBOX.c.number)
+_REPORT_BYTES: Final = (
+    select(func.length(ANSWERS.c.sealed))
+    .where(ANSWERS.c.id == func.substr(OUTBOX.c.id, len("out/") + 1), IS_REPORT)
+    .label("report_bytes")
+)
+_ENTRIES: Final = select(OUTBOX, _REPORT_BYTES).order_by(OUTBOX.c.number)
 _DUE: Final = _ENTRIES.where(
     OUTBOX.c.kind.in_(KEY_LIST), OUTBOX.c.due_ms <= bindparam("now_ms")
 ).limit(bindparam("count"))
@@ -72,6 +79,8 @@ class OutboxEntry(NamedTuple):
     """The encrypted rejection of a whole file, which has no stored message."""
     added_ms: int = 0
     staged_in: str | None = None
+    report_bytes: int = 0
+    """The stored size of a requested report's page."""
 
     @property
     def id(self) -> str:
@@ -121,6 +130,12 @@ def list_due_entries(
     entries = _read_entries(connection, query, keys=list(kinds), now_ms=now_ms, count=limit)
     totals = accumulate((entry.bookings for entry in entries), initial=0)
     entries = [entry for entry, total in zip(entries, totals, strict=False) if total < BOOKINGS_MAX]
+    sizes = accumulate((entry.report_bytes for entry in entries), initial=0)
+    entries = [
+        entry
+        for entry, size in zip(entries, sizes, strict=False)
+        if size < REPORT_BYTES_MAX or not entry.report_bytes
+    ]
     if claim_ms and entries:
         postpone_entries(connection, [entry.id for entry in entries], now_ms + claim_ms)
     return entries
@@ -185,7 +200,13 @@ def read_backlog(connection: Connection) -> tuple[int, int | None]:
 def _read_entries(connection: Connection, query: Executable, **values: Any) -> list[OutboxEntry]:
     return [
         OutboxEntry(
-            row.kind, row.id.partition("/")[2], row.source, row.sealed, row.added_ms, row.staged_in
+            row.kind,
+            row.id.partition("/")[2],
+            row.source,
+            row.sealed,
+            row.added_ms,
+            row.staged_in,
+            row.report_bytes or 0,
         )
         for row in connection.execute(query, values)
     ]

@@ -21,6 +21,7 @@ from tallystick.services.iso.store.limit_usage import preserve_usage
 from tallystick.services.iso.store.message_index import has_stale_tokens, recompute_search_tokens
 from tallystick.services.iso.store.message_numbers import get_row_number
 from tallystick.services.iso.store.outbox_store import OutboxEntry, add_entries
+from tallystick.services.iso.store.report_store import REPORT_REQUEST
 from tallystick.services.iso.store.store_ownership import owner
 from tallystick.services.iso.store.stored_messages import (
     ANSWER_PURPOSE,
@@ -61,16 +62,22 @@ def _list_subject_records(
 def _erase_subject_messages(connection: Connection, subject: DataSubject) -> int:
     keys = find_linked_records(connection, message_store.KIND, subject.ids)
     preserve_usage(connection, keys)
-    # The hub awaits a scheduled order. An entry without a response becomes a notice of erasure.
-    notices = [
-        OutboxEntry("out", id_.uetr.replace("-", ""), bytes(8))
-        for key, row in message_store.find_messages(connection, keys).items()
-        if row.state is State.RELEASED and row.name.startswith("pain.001")
-        if (id_ := parse_uetr_id(key))
-    ]
-    add_entries(connection, notices, unix_ms())
+    # An entry without a response becomes a notice of erasure.
+    names = map(_name_awaited_message, message_store.find_messages(connection, keys).values())
+    add_entries(
+        connection, [OutboxEntry("out", name, bytes(8)) for name in names if name], unix_ms()
+    )
     message_store.delete_messages(connection, keys)
     return len(keys)
+
+
+def _name_awaited_message(row: message_store.MessageRow) -> str | None:
+    """Return a reference to a scheduled order or an unfinished report, for which the hub waits."""
+    if row.state is not State.RELEASED:
+        return None
+    if row.name.startswith("pain.001") and (id_ := parse_uetr_id(row.key)):
+        return id_.uetr.replace("-", "")
+    return row.key[:16].hex() if row.name.startswith(REPORT_REQUEST) else None
 
 
 def _reassign_messages(connection: Connection, vault: Vault, separation: Separation) -> None:

@@ -29,6 +29,8 @@ async def test_denial_of_an_acknowledged_payment_is_not_final_at_first(
     reporter.books.database.read.side_effect = lambda _, keys: keys if is_acknowledged else []
     sender.tell.return_value = [DeliveryFailure(code, "no such payment")]
     monkeypatch.setattr(responder, "find_recall_refusal", AsyncMock(return_value=None))
-    handler = responder.InquiryHandler(None, None, reporter, ledger, sender, None, b"", None, None)
+    handler = responder.InquiryHandler(
+        None, None, reporter, ledger, sender, None, b"", None, None, None
+    )
     row, key = SimpleNamespace(key=b"", came_ms=0), derive_payment_id("pacs.008", UETR)
     assert (await handler._request_return(row, None, None, key, None)).status == expected

@@ -24,7 +24,7 @@ def test_recall_after_the_close_waits_for_the_decision_on_a_hit(status, expected
     finder.find.return_value = FoundPayment(key, status, SimpleNamespace(key=key, number=1))
     finder.current_status.return_value = status
     finder.reads.messages.get.return_value = None
-    handler = InquiryHandler(None, finder, AsyncMock(), ledger, None, None, b"", None, None)
+    handler = InquiryHandler(None, finder, AsyncMock(), ledger, None, None, b"", None, None, None)
     original = SimpleNamespace(ids=SimpleNamespace(uetr=UETR), message_name="pacs.008.001.08")
     recall = handler._resolve_recall(None, None, None, SimpleNamespace(original=original))
     assert (asyncio.run(recall).status, verdicts) == (expected, {})

@@ -77,7 +77,7 @@ async def store_recall(fake_ledger, alder, recall, ids):
     wallet = SimpleNamespace(terms=SimpleNamespace(decimals=lambda _: 2))
     ledger = SimpleNamespace(wallet=wallet, before=SimpleNamespace(former_accounts=()))
     handler = InquiryHandler(
-        alder.vault, finder, reporter, ledger, alder.sender, WRITER, account, None, None
+        alder.vault, finder, reporter, ledger, alder.sender, WRITER, account, None, None, None
     )
     return row, handler
 
