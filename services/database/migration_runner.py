@@ -1,6 +1,6 @@
 """Runs the Alembic migrations that bring the store's tables up to this release's schema.
 
-A release also runs on a later release's schema, unless a migration has called `require_revision`.
+A release also runs on a later release's schema, unless that has called `require_revision`.
 CONTRIBUTING.md has the rules for migrations.
 """
 
@@ -63,7 +63,7 @@ def _lacks_indexes(connection: Connection) -> bool:
 def _has_pending_revisions(connection: Connection) -> bool:
     scripts = ScriptDirectory(str(MIGRATIONS))
     known = {script.revision for script in scripts.walk_revisions()}
-    if not _read_revisions(connection, _REQUIRED_TABLE) <= known:
+    if not read_required_revisions(connection) <= known:
         raise OperationalError(
             "the books database was migrated by a newer release that is incompatible with this "
             "one; run that release, or restore an earlier backup"
@@ -83,8 +83,17 @@ async def check_migration_allowed(database: Database, is_allowed: bool) -> None:
 
 def require_revision(connection: Connection, revision: str) -> None:
     """Mark the schema as incompatible with every release that does not include `revision`."""
-    connection.execute(text("CREATE TABLE IF NOT EXISTS required_revisions (version_num text)"))
+    if revision in read_required_revisions(connection):
+        return
+    connection.execute(
+        text("CREATE TABLE IF NOT EXISTS required_revisions (version_num text PRIMARY KEY)")
+    )
     connection.execute(text("INSERT INTO required_revisions VALUES (:name)"), {"name": revision})
+
+
+def read_required_revisions(connection: Connection) -> set[str]:
+    """Return the revisions without which a release refuses to start."""
+    return _read_revisions(connection, _REQUIRED_TABLE)
 
 
 def _read_revisions(connection: Connection, name: str) -> set[str]:

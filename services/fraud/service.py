@@ -12,11 +12,10 @@ from functools import partial
 from typing import Final
 
 import structlog
-from sqlalchemy import Connection
 
 from tallystick.common.background_tasks import cancel_and_wait
 from tallystick.common.errors import OperationalError, require_present
-from tallystick.network.wire.genesis import Genesis, genesis_hash
+from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.process.supervisor import (
@@ -28,8 +27,8 @@ from tallystick.server.process.supervisor import (
 )
 from tallystick.server.process.watchdog import notify_ready
 from tallystick.services.compliance.restores.witness import RestoreWitness
-from tallystick.services.database.generations.table_generations import initialize_books
-from tallystick.services.database.migration_runner import check_migration_allowed, migrate
+from tallystick.services.database.generations.store_initialization import initialize_store
+from tallystick.services.database.migration_runner import check_migration_allowed
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.fraud.active_instance import Job, run_when_active
 from tallystick.services.fraud.attestations import ScoreAttester
@@ -139,7 +138,7 @@ async def _resume_service(
 ) -> None:
     """Run the service, resuming from the last position recorded in the database."""
     database = (books if screener is None else screener.books).database  # never a replica
-    await write_when_reachable(books.database, _initialize_database, books.genesis)
+    await write_when_reachable(books.database, initialize_store, books.genesis)
     snapshot = await database.read(read_file, SNAPSHOT_FILE)
     recorded_position = await database.read(read_recorded_position)
     network_hash = genesis_hash(books.genesis)
@@ -274,12 +273,6 @@ async def _notify_when_started(stream: ScoringStream) -> None:
     while not stream.progress.has_started:  # noqa: ASYNC110  # the status has no event
         await asyncio.sleep(0.1)
     notify_ready()
-
-
-def _initialize_database(connection: Connection, genesis: Genesis) -> None:
-    """Create any missing tables, so that the fraud service can start before the books service."""
-    initialize_books(connection, genesis)
-    migrate(connection)
 
 
 async def _poll_approvals(

@@ -5,9 +5,14 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.iso.config import IsoConfig
 from tallystick.services.iso.identity import open_configured_signer
+from tallystick.services.iso.payment.amounts import resolve_ledger_amount
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.other_accounts import OtherAccounts
+from tallystick.services.iso.screening.block_coverage import CoverageCheck
+from tallystick.services.iso.screening.refund_gate import RefundGate
+from tallystick.services.iso.screening.screener import MessageScreening
 from tallystick.services.iso.token_file import TokenFile
+from tallystick.services.personal_data.vault import Vault
 from tallystick.services.runtime.books_config import BooksConfig
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
@@ -33,3 +38,18 @@ def build_duplicate_check(
     check = DuplicateCheck(wallet, books)
     check.former_accounts = [AccountId(bytes.fromhex(text)) for text in config.former_accounts]
     return check
+
+
+def build_refund_gate(
+    wallet: Wallet, screening: MessageScreening, books: Books, vault: Vault, bank: int
+) -> RefundGate:
+    """Create the gate for the failed payments of a wallet's account."""
+    return RefundGate(
+        screening,
+        books,
+        vault,
+        bank,
+        wallet.account,
+        CoverageCheck(books, wallet.account, wallet.reader.height),
+        lambda message: resolve_ledger_amount(message, wallet.terms.exponents),
+    )

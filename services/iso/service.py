@@ -56,7 +56,11 @@ from tallystick.services.iso.intake.inbox import Inbox
 from tallystick.services.iso.intake.instant_intake import InstantIntake, check_answers
 from tallystick.services.iso.intake.ordered_returns import OrderedReturns
 from tallystick.services.iso.intake.validation import FileValidator
-from tallystick.services.iso.ledger_access import build_duplicate_check, open_wallet
+from tallystick.services.iso.ledger_access import (
+    build_duplicate_check,
+    build_refund_gate,
+    open_wallet,
+)
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.monitor import Monitor
 from tallystick.services.iso.payment.approval_requests import PaymentApprovals
@@ -85,7 +89,6 @@ from tallystick.services.iso.reports.legacy_output import take_over_output
 from tallystick.services.iso.reports.message_lookup import StoredMessages
 from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.services.iso.reports.outbox import NotificationOutbox
-from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.screening.screener import MessageScreening, start_screening
 from tallystick.services.iso.store.limit_usage import store_limits
 from tallystick.services.iso.store.message_index import MessageIndexer
@@ -161,7 +164,7 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         await check_migration_allowed(database, settings.migrate_at_start)
         await write_when_reachable(database, prepare_store, vault, genesis)
         if config.safe_refunds:
-            await database.read(require_upgraded_services)
+            await database.write_durably(require_upgraded_services)
         books = Books(database, genesis)
         writer = _build_responding_bank(config)
         zone = load_time_zone(settings.time_zone)
@@ -309,7 +312,7 @@ def _build_message_handlers(
     give_up_ms = config.give_up_s * 1_000
     refunds = None
     if config.safe_refunds:
-        refunds = RefundGate(screening, books, vault, bank, wallet.account)
+        refunds = build_refund_gate(wallet, screening, books, vault, bank)
     processor = PaymentProcessor(
         ledger, books.database, routing, sender, bank, writer, zone, give_up_ms, screening, refunds
     )

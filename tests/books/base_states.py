@@ -15,6 +15,8 @@ from tallystick.network.proofs.trust import Trust
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api.base_state import STATE_TABLES, convert_state_rows
+from tallystick.services.books.index.base_store import store_base
+from tallystick.services.books.index.projection.base_state import CertifiedBase
 from tallystick.services.books.sync.block_follower import BlockFollower
 from tallystick.services.books.sync.feed_source import BankFeed
 from tallystick.services.books.sync.gap_filler import GapFiller
@@ -43,6 +45,18 @@ def record_scenario() -> tuple[QueueScenario, dict[int, Rows]]:
 
     with patch.object(FakeLedger, "seal", seal_and_record):
         return shared_mixed_scenario.__wrapped__(), states
+
+
+def skip_to_base_state(harness) -> None:
+    """Move a harness's books to the ledger's state, which leaves the unindexed blocks as a gap."""
+    ledger, builder = harness.fake_ledger.ledger, BaseStateBuilder(None)
+    rows = (row for table in STATE_TABLES for row in ledger.store.scan(table))
+    for key, value, _ in convert_state_rows(rows):
+        if key != HEIGHT_KEY:
+            builder.add(key, value)
+    block = harness.skip_new_blocks()
+    base = CertifiedBase(block.header, block.result, builder.build())
+    assert harness.run(harness.database.write(store_base, base, ()))
 
 
 @dataclass

@@ -29,6 +29,7 @@ from tallystick.services.books.app.api import ERROR_STYLE, RETRY_ADVICE, make_bo
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.database.blocks.block_ranges import store_ranges
+from tallystick.services.database.blocks.certified_block import Block
 from tallystick.services.database.incoming_findings import (
     read_proven_height,
     store_feed_findings,
@@ -128,6 +129,13 @@ class BooksHarness:
 
     def get(self, path: str, token: str | None, headers: Mapping[str, str] | None = None) -> Reply:
         return self.edge.call("GET", path, token=token, headers=headers)
+
+    def skip_new_blocks(self) -> Block:
+        """Leave the blocks added since the last call unindexed, and return the last one."""
+        encoded_ranges = iter_encoded_ranges(self.fake_ledger, self._verifier.height + 1)
+        *_, last_range = map(self._verifier.verify_next_range, encoded_ranges)
+        self._writer = BlockWriter()
+        return last_range.blocks[-1]
 
     def index_new_blocks(self) -> None:
         """Index the blocks added since the last call, verifying them like a node's response."""

@@ -43,8 +43,7 @@ def initialize_books(connection: Connection, genesis: Genesis) -> None:
     Raises `OperationalError` if the database belongs to another network or an incompatible
     release. Tables from an older release stay in place until the follower rebuilds them.
     """
-    if connection.dialect.name == "postgresql":  # two processes may start concurrently
-        connection.execute(select(func.pg_advisory_xact_lock(_INITIALIZATION_LOCK)))
+    lock_schema(connection)
     PERMANENT_METADATA.create_all(connection)
     query = select(GENERATIONS.c.format, GENERATIONS.c.state)
     newest_generation = connection.execute(query.order_by(GENERATIONS.c.format.desc())).first()
@@ -56,6 +55,12 @@ def initialize_books(connection: Connection, genesis: Genesis) -> None:
     if newest_generation.format > FORMAT + 1 and newest_generation.state == "current":
         raise OperationalError(NEWER_FORMAT_MESSAGE)
     grant_analyst_access(connection)
+
+
+def lock_schema(connection: Connection) -> None:
+    """Make other starting processes wait until the transaction ends."""
+    if connection.dialect.name == "postgresql":
+        connection.execute(select(func.pg_advisory_xact_lock(_INITIALIZATION_LOCK)))
 
 
 def create_generation(connection: Connection, genesis: Genesis, number: int, state: str) -> Tables:

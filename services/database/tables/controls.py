@@ -11,6 +11,7 @@ from sqlalchemy import (
     BigInteger,
     Boolean,
     Column,
+    ColumnElement,
     Index,
     Integer,
     LargeBinary,
@@ -19,6 +20,8 @@ from sqlalchemy import (
     String,
     Table,
     Text,
+    func,
+    literal_column,
 )
 
 from tallystick.network.wire.transactions.controls import LimitRow
@@ -271,7 +274,15 @@ def _define_restrictions_table(metadata: MetaData, generation: int) -> Table:
     )
     Index(f"restrictions_subject_{generation}", table.c.subject, table.c.ended)
     Index(f"restrictions_bank_{generation}", table.c.bank, table.c.position)
+    keys = reference_end(table), table.c.kind, table.c.position
+    Index(f"restrictions_reference_end_{generation}", *keys)
     return table
+
+
+def reference_end(restrictions: Table) -> ColumnElement[bytes]:
+    """Return a reference's last 8 bytes, which is all that `payments` keeps of a digest."""
+    # With a bound parameter, neither database would use the index.
+    return func.substr(restrictions.c.reference, literal_column("25"), type_=LargeBinary)
 
 
 def _define_limit_sets_table(metadata: MetaData, generation: int) -> Table:

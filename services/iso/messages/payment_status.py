@@ -3,7 +3,7 @@
 RJCT is reported only when a payment has provably failed, because the sender will then pay again.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Final
 
@@ -56,6 +56,8 @@ class Verdict:
     """The status that a BLCK withholds."""
     originator: str | None = None
     """The BIC or name of the payee's bank, if it has openly refused the payment."""
+    is_from_marker: bool = field(default=False, compare=False)
+    """A marker has the id, so the ledger has neither ordered this attempt nor blocked its funds."""
 
     @property
     def is_final(self) -> bool:

@@ -7,10 +7,9 @@ from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from sqlalchemy import LargeBinary, Row, func, select
+from sqlalchemy import Row, select
 
 from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
-from tallystick.network.proofs.receipts import INTERIM_STATUSES
 from tallystick.network.proofs.uetr_ids import list_attempt_ids
 from tallystick.network.wire.transactions import Restrict, Seize
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
@@ -19,9 +18,9 @@ from tallystick.services.compliance.restores.reopening import read_restored_ms
 from tallystick.services.compliance.screening.requests import list_gateway_accounts
 from tallystick.services.compliance.screening.stopped_payments import load_stopped_payments
 from tallystick.services.database.cursor import decode_position, last_block_position
-from tallystick.services.database.queries.gaps import list_blocking_gaps
 from tallystick.services.database.queries.periods import get_block_time_ms
 from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.controls import reference_end
 from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.database.tables.screening import STOPPED
 from tallystick.services.iso.screening.payment_findings import PaymentHit, list_attempts_up_to
@@ -32,7 +31,7 @@ LIFTS_MAX: Final = 200
 _SUFFIX_BYTES: Final = 8
 """How much of a payment's digest the books index."""
 
-_Row: TypeAlias = Row[*tuple[Any, ...]]
+LedgerRow: TypeAlias = Row[*tuple[Any, ...]]
 
 
 class AmountBlock(NamedTuple):
@@ -50,7 +49,7 @@ class PaymentBlocks(NamedTuple):
 
     blocks: Sequence[AmountBlock]
     is_complete: bool
-    """False if the books may still lack a block whose hit is lost."""
+    """False if the books are unreadable, or behind a known restore. See also `block_coverage`."""
 
 
 def read_payment_blocks(
@@ -58,27 +57,21 @@ def read_payment_blocks(
 ) -> dict[bytes, PaymentBlocks]:
     """Return the blocks of each payment in `hits`."""
     accounts = {payer, *list_gateway_accounts(snapshot.connection)}
-    outcomes = _read_outcomes(snapshot, accounts, hits)
+    outcomes = read_outcomes(snapshot, accounts, hits)
     # A transaction that lost its id to a marker has no outcome, but can be blocked by hand.
     suffixes = {
         id_: {*outcomes[id_], *(id_suffix(hit.digest) for hit in hits[id_])} for id_ in hits
     }
-    overflow_suffix = id_suffix(OVERFLOW_REFERENCE)
-    versions = _read_versions(snapshot, accounts, {overflow_suffix}.union(*suffixes.values()))
-    restored_ms = read_restored_ms(snapshot.connection)
-    has_gap = any(list_blocking_gaps(snapshot, account) for account in accounts)
-    overflow = versions.get(overflow_suffix, [])
+    versions = _read_versions(snapshot, accounts, set[int]().union(*suffixes.values()))
+    positions = {end.position for ends in outcomes.values() for end in ends.values()}
+    in_overflow = _find_overflow_positions(snapshot, positions)
+    is_complete = snapshot.as_of.time_ms >= read_restored_ms(snapshot.connection)
     results = {}
     for id_ in hits:
-        ends = outcomes[id_].values()
         blocks = [_build_block(snapshot, versions[end]) for end in suffixes[id_] & versions.keys()]
-        blocks += [
-            AmountBlock(end.digest_end, False) for end in ends if _is_in_overflow(end, overflow)
-        ]
-        is_pending = any(end.status in INTERIM_STATUSES for end in ends)
-        may_be_in_gap = has_gap and {end.id for end in ends} != {*list_attempts_up_to(id_)}
-        is_behind = is_pending or may_be_in_gap or snapshot.as_of.time_ms < restored_ms
-        results[id_] = PaymentBlocks(blocks, not (restored_ms and is_behind))
+        shared = [end for end in outcomes[id_].values() if end.position in in_overflow]
+        blocks += [AmountBlock(end.digest_end, is_seized=False) for end in shared]
+        results[id_] = PaymentBlocks(blocks, is_complete)
     return results
 
 
@@ -103,15 +96,15 @@ def find_lifted_ids(snapshot: ReadSnapshot, bank: int, position: int) -> tuple[s
     return {attempt for id_ in ids for attempt in list_attempt_ids(id_)}, position
 
 
-def _read_outcomes(
+def read_outcomes(
     snapshot: ReadSnapshot, payers: Collection[bytes], ids: Collection[bytes]
-) -> dict[bytes, dict[int, _Row]]:
+) -> dict[bytes, dict[int, LedgerRow]]:
     """Return the latest outcome of each payment's transactions, by the suffix of their digests."""
     payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts.c
     payer = select(accounts.account).where(accounts.number == payments.payer).label("account")
     query = select(payer, *payments["id", "digest_end", "position", "status"])
     attempts = {id_: list_attempts_up_to(id_) for id_ in ids}
-    rows = defaultdict[bytes, list[_Row]](list)
+    rows = defaultdict[bytes, list[LedgerRow]](list)
     for batch in batched({id_suffix(id_) for group in attempts.values() for id_ in group}):
         matching = query.where(payments.id_end.in_(batch)).order_by(payments.position)
         for row in snapshot.connection.execute(matching):
@@ -125,23 +118,22 @@ def _read_outcomes(
 
 def _read_versions(
     snapshot: ReadSnapshot, accounts: Collection[bytes], suffixes: Collection[int]
-) -> dict[int, list[_Row]]:
+) -> dict[int, list[LedgerRow]]:
     """Return the history of each of the accounts' blocks whose reference has such a suffix."""
     table = snapshot.tables.controls.restrictions
-    query = select(table).filter_by(by_authority=False).where(table.c.subject.in_(accounts))
-    query = query.order_by(table.c.position, table.c.step)
-    start = len(OVERFLOW_REFERENCE) - _SUFFIX_BYTES + 1
-    reference_end = func.substr(table.c.reference, start, type_=LargeBinary)
-    versions = defaultdict[int, list[_Row]](list)
+    # With the accounts in the condition, the database could start from all of their blocks.
+    query = select(table).filter_by(by_authority=False)
+    versions = defaultdict[int, list[LedgerRow]](list)
     for batch in batched(suffix.to_bytes(_SUFFIX_BYTES, signed=True) for suffix in suffixes):
-        for row in snapshot.connection.execute(query.where(reference_end.in_(batch))):
-            if (row.flags | row.flags_before) & RestrictionFlag.BLOCK_AMOUNT:
+        for row in snapshot.connection.execute(query.where(reference_end(table).in_(batch))):
+            is_block = (row.flags | row.flags_before) & RestrictionFlag.BLOCK_AMOUNT
+            if is_block and row.subject in accounts:
                 versions[id_suffix(row.reference)].append(row)
     return dict(versions)
 
 
-def _build_block(snapshot: ReadSnapshot, versions: Sequence[_Row]) -> AmountBlock:
-    last = versions[-1]
+def _build_block(snapshot: ReadSnapshot, versions: Sequence[LedgerRow]) -> AmountBlock:
+    last = max(versions, key=lambda row: (row.position, row.step))
     height = decode_position(last.position).height
     return AmountBlock(
         id_suffix(last.reference),
@@ -150,16 +142,35 @@ def _build_block(snapshot: ReadSnapshot, versions: Sequence[_Row]) -> AmountBloc
     )
 
 
-def _is_in_overflow(outcome: _Row, overflow: Sequence[_Row]) -> bool:
-    """Return whether an outcome added to the shared overflow block, which was not lifted since."""
-    assets = {row.asset for row in overflow if row.position == outcome.position}
-    return bool(assets) and not any(
-        _is_lift(row) and row.asset in (*assets, "")
-        for row in overflow
-        if row.position > outcome.position and row.subject == outcome.account
+def _find_overflow_positions(snapshot: ReadSnapshot, positions: Collection[int]) -> set[int]:
+    """Return those of these outcomes whose amounts the shared overflow block has not released."""
+    table = snapshot.tables.controls.restrictions
+    query = select(table).filter_by(reference=OVERFLOW_REFERENCE)
+    return {
+        addition.position
+        for batch in batched(positions)
+        for addition in snapshot.connection.execute(query.where(table.c.position.in_(batch))).all()
+        if not _is_released(snapshot, addition)
+    }
+
+
+def _is_released(snapshot: ReadSnapshot, addition: LedgerRow) -> bool:
+    """A lift releases nothing after a seizure, because that may have taken any of the amounts."""
+    table = snapshot.tables.controls.restrictions
+    query = select(table).where(
+        reference_end(table) == OVERFLOW_REFERENCE[-_SUFFIX_BYTES:],
+        table.c.kind.in_((NUMBER_BY_KIND[Restrict], NUMBER_BY_KIND[Seize])),
+        table.c.position > addition.position,
+        table.c.reference == OVERFLOW_REFERENCE,
+        table.c.by_authority.is_(False),
+        table.c.asset.in_((addition.asset, "")),
     )
+    for row in sorted(snapshot.connection.execute(query), key=lambda row: row.position):
+        if row.subject == addition.subject and (_is_lift(row) or row.kind == NUMBER_BY_KIND[Seize]):
+            return _is_lift(row)
+    return False
 
 
-def _is_lift(version: _Row) -> bool:
+def _is_lift(version: LedgerRow) -> bool:
     has_ended = version.flags_before & ~version.flags & int(RestrictionFlag.BLOCK_AMOUNT)
     return bool(has_ended and version.kind == NUMBER_BY_KIND[Restrict])

@@ -4,23 +4,26 @@ It has a failed payment's names screened, and gathers the facts for `status.refu
 """
 
 import math
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, TypeAlias
 
 from sqlalchemy import Connection
 
 from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.errors import Refused
 from tallystick.services.compliance.screening.lists import list_versions
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.tables.ledger import id_suffix
+from tallystick.services.iso.messages.execution_dates import value_date
 from tallystick.services.iso.messages.payment_status import (
     BLOCKED,
     Verdict,
     recorded_rejection_status,
 )
 from tallystick.services.iso.screening import payment_findings
+from tallystick.services.iso.screening.block_coverage import Coverage, CoverageCheck, Failure
 from tallystick.services.iso.screening.ledger_blocks import PaymentBlocks, read_payment_blocks
 from tallystick.services.iso.screening.payment_findings import PaymentHit
 from tallystick.services.iso.screening.screener import MessageScreening
@@ -36,7 +39,7 @@ from tallystick.services.iso.store.withheld_rejections import PeerRefusal
 from tallystick.services.personal_data.vault import Vault
 
 INSTANT_WAIT_S: Final = 0.5
-"""How long a failed instant payment waits for its screening before it gets BLCK."""
+"""How long a failed instant payment waits for screening or the books before it gets BLCK."""
 
 StoredPayment: TypeAlias = tuple[MessageRow, Message | None]
 """The message is None if it is erased or corrupt."""
@@ -51,6 +54,8 @@ class RefundGate:
     vault: Vault
     bank: int
     payer: bytes
+    coverage: CoverageCheck
+    resolve_amount: Callable[[Message], Amount | Verdict]
 
     async def screen_rejected(
         self, payments: Sequence[tuple[MessageRow, Message]], verdicts: dict[int, Verdict]
@@ -68,7 +73,7 @@ class RefundGate:
     ) -> dict[int, Verdict]:
         """Return the statuses to report in place of these.
 
-        With `is_repeat`, they were reported before, and their names are not screened again.
+        With `is_repeat`, they were reported before, and wait for neither screening nor the books.
         """
         payments = [payment for payment in payments if payment[0].number in verdicts]
         verdicts = verdicts | {
@@ -90,14 +95,17 @@ class RefundGate:
         """Return RJCT, BLCK or PDNG for each of these failed payments."""
         rejections = {row.key: verdicts[row.number] for row, _ in payments}
         unscreened = set() if is_repeat else await self._screen(payments, rejections)
-        # A result is stored with its hits, so they are read after it.
+        coverage = {} if is_repeat else await self._check_coverage(payments, rejections)
+        unscreened |= {id_ for id_ in coverage if coverage[id_] is Coverage.BEHIND}
+        # A result is stored with its hits, and an outcome with its block, so those are read last.
         findings = await self._read_findings(rejections, unscreened)
         refusals = await self.books.database.read(withheld_rejections.read_refusals, [*rejections])
         statuses = {}
         for row, message in payments:
             rejection = _name_originator(rejections[row.key], refusals.get(row.key))
             is_instant = self._is_instant(row, message)
-            statuses[row.number] = decide_refund(rejection, findings[row.key], is_instant)
+            finding = findings[row.key]._replace(is_in_gap=coverage.get(row.key) is Coverage.GAP)
+            statuses[row.number] = decide_refund(rejection, finding, is_instant)
             if is_instant and statuses[row.number].status == BLOCKED:
                 self.screening.debtors.may_have_stops = True  # even if `instant` is off by now
         return statuses
@@ -131,6 +139,34 @@ class RefundGate:
     async def _has_lists(self) -> bool:
         return bool(await self.books.database.read(list_versions, self.bank))
 
+    async def _check_coverage(
+        self, payments: Sequence[StoredPayment], rejections: Mapping[bytes, Verdict]
+    ) -> dict[bytes, Coverage]:
+        """Wait for the books. A bank without lists has no hits that a restore could lose."""
+        if not await self._has_lists():
+            return {}
+        failures = {
+            row.key: self._describe_failure(row, message, rejections[row.key])
+            for row, message in payments
+        }
+        return await self.coverage.wait_for_coverage(failures, self._choose_timeout_s(payments))
+
+    def _describe_failure(
+        self, row: MessageRow, message: Message | None, rejection: Verdict
+    ) -> Failure:
+        is_later_attempt = len(payment_findings.list_attempts_up_to(row.key)) > 1
+        may_be_ordered = is_later_attempt or not rejection.is_from_marker
+        failure = Failure(may_be_ordered, is_resolved=row.is_resolved_as_paid is False)
+        if message is not None and not message.payment_faults:
+            amount = self.resolve_amount(message)
+            if isinstance(amount, Amount):
+                return failure._replace(value_date=value_date(message), amount=amount)
+        return failure
+
+    def _choose_timeout_s(self, payments: Sequence[StoredPayment]) -> float:
+        is_urgent = any(self._is_instant(*payment) for payment in payments)
+        return INSTANT_WAIT_S if is_urgent else math.inf
+
     async def _screen(
         self, payments: Sequence[StoredPayment], rejections: Mapping[bytes, Verdict]
     ) -> set[bytes]:
@@ -145,8 +181,7 @@ class RefundGate:
         ]
         if new := [payment for payment in awaited if payment[0].key in missing.unrequested]:
             await self.books.database.write_durably(self._add_requests, new, rejections)
-        is_urgent = any(self._is_instant(*payment) for payment in payments)
-        timeout_s = INSTANT_WAIT_S if is_urgent else math.inf
+        timeout_s = self._choose_timeout_s(payments)
         await self.screening.wait_for_results(self.payer, [row for row, _ in awaited], timeout_s)
         missing = await self._find_missing_results(rejections)
         return missing.unrequested | missing.pending

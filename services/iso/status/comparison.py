@@ -217,6 +217,7 @@ def _compare_with_lookup(evidence: Evidence) -> Comparison:
             if (code := Refusal.decode_note(lookup.note)) is None:
                 return _conclude_different(evidence)
             rejection = lookup.rejection or recorded_rejection_status(code)
+            rejection = replace(rejection, is_from_marker=True)
             return _compare_with_rejection(evidence, rejection, has_same_amount=True)
         case PaymentUse(outcome=outcome):
             if isinstance(outcome, Settlement):

@@ -5,7 +5,7 @@ customer may have the money back. `screening.refund_gate` gathers the facts.
 """
 
 from dataclasses import replace
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import CustomerTransfer
@@ -15,8 +15,17 @@ from tallystick.services.iso.messages.payment_status import (
     DUPLICATE_UETR,
     HELD,
     NEEDS_COVER,
+    PENDING,
     REJECTED,
     Verdict,
+)
+
+_AWAITS_GAP: Final = Verdict(
+    PENDING,
+    None,
+    "The payment's status awaits a check, because the bank's books have a gap.",
+    is_waiting=True,
+    is_unverifiable=True,
 )
 
 
@@ -31,6 +40,8 @@ class Screening(NamedTuple):
     is_seized: bool = False
     has_lost_hit: bool = False
     """Whether the ledger blocks its amount, and no hit on that transaction is on record."""
+    is_in_gap: bool = False
+    """Whether a gap in the books may hide a block or a seizure of its amount."""
 
     @property
     def is_stopped(self) -> bool:
@@ -46,7 +57,11 @@ class Screening(NamedTuple):
 def decide_refund(rejection: Verdict, screening: Screening, is_instant: bool) -> Verdict:
     """Return the status to report for a payment that has failed: RJCT, BLCK or PDNG."""
     if screening.is_screened and not screening.is_stopped:
-        return Verdict(BLOCKED, rejection=rejection) if screening.has_lost_hit else rejection
+        if screening.has_lost_hit:
+            return Verdict(BLOCKED, rejection=rejection)
+        if screening.is_in_gap and is_instant:
+            return Verdict(BLOCKED, rejection=rejection, is_unverifiable=True)
+        return _AWAITS_GAP if screening.is_in_gap else rejection
     if is_instant or screening.has_confirmed_hit or screening.is_seized:
         return Verdict(BLOCKED, rejection=rejection)
     return HELD

@@ -1,30 +1,37 @@
 """With `safe_refunds`, the hub gets RJCT only if it may refund, and an admi.002 for a duplicate."""
 
+import asyncio
 import re
 from contextlib import asynccontextmanager
-from unittest.mock import AsyncMock
+from shutil import copy
+from unittest.mock import AsyncMock, patch
 
 import aiohttp
 import pytest
 from sqlalchemy import select
 
+from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.uetr_ids import derive_attempt_id, derive_payment_id
 from tallystick.network.wire.errors import Refused
+from tallystick.services.books.sync.block_follower import follow
 from tallystick.services.compliance.restores.reopening import reopen_decisions
 from tallystick.services.compliance.screening import hits, requests
 from tallystick.services.compliance.screening.lists import ListVersion, activate_list
+from tallystick.services.database import migration_runner
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
+from tallystick.services.iso.config import load_config as load_gateway_config
 from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
-from tallystick.services.iso.screening import ledger_blocks
+from tallystick.services.iso.screening import block_coverage
 from tallystick.services.iso.status.lookups import Remembered, Unavailable
 from tallystick.services.iso.status.markers import MissedDate
 from tallystick.services.iso.store import store_setup
 from tallystick.services.iso.store.message_store import read_backlog
 from tallystick.services.iso.store.store_ownership import owner
+from tallystick.services.runtime.books_config import load_config
 from tests.e2e.gateway.gateway_calendar import (
     BANK,
     CUSTOMER,
@@ -94,6 +101,19 @@ async def run_bank(folder, **settings):
             activate_list, ListVersion(hub.bank, "list", 1, b"", 0, 0, "", 0, 0), b""
         )
         yield hub
+
+
+@asynccontextmanager
+async def follow_ledger(hub):
+    """Run the bank's books service, for which the gateway waits as long as it takes."""
+    config, stop = load_config(load_gateway_config(hub.config).books), asyncio.Event()
+    follower = asyncio.create_task(follow(config, hub.database, stop))
+    try:
+        with patch.object(block_coverage, "WAIT_S", TIMEOUT_S):
+            yield
+    finally:
+        stop.set()
+        await follower
 
 
 @asynccontextmanager
@@ -172,7 +192,7 @@ async def test_failed_instant_payment_is_blocked_until_it_is_clear(
 
 
 async def test_later_attempt_with_other_names_inherits_the_block(new_gateway_dir, uetr):
-    async with run_bank(new_gateway_dir()) as hub:
+    async with run_bank(new_gateway_dir()) as hub, follow_ledger(hub):
         assert await hub.answers(name_listed_creditor(payment_on(uetr, -2))) == ["PDNG"]
         assert await hub.screen() + await hub.decide(hits.confirm_hit) == ["BLCK"]
         assert await hub.answers(payment_on(uetr, -1)) + await hub.screen() == ["BLCK"]
@@ -216,9 +236,14 @@ async def test_duplicate_does_not_unblock_a_payment_whose_message_is_lost(
         assert await hub.answers(payment_on(uetr, 0)) + await hub.screen() == ["AM05"]
         assert await hub.answers(about(uetr, STATUS)) == ["PDNG"]
         await hub.resolve(uetr, is_paid=False)
-        assert await hub.answers(about(uetr, STATUS)) == ["PDNG"]  # these books never catch up
-        monkeypatch.setattr(ledger_blocks, "read_restored_ms", lambda _connection: 0)
-        assert await hub.answers(about(uetr, STATUS)) == ["RJCT AM04"]
+        monkeypatch.setattr(block_coverage, "WAIT_S", 0.1)
+        assert await hub.answers(about(uetr, STATUS)) == ["PDNG"]  # the books are behind
+
+        async def is_rejected():
+            return await hub.answers(about(uetr, STATUS)) == ["RJCT AM04"]
+
+        async with follow_ledger(hub):
+            assert await wait_until_async(is_rejected)
 
 
 @pytest.mark.parametrize(("is_paid", "status"), [(False, "RJCT MS03"), (True, "ACSC")])
@@ -238,7 +263,7 @@ async def test_status_request_after_a_duplicate_reaches_a_final_status(
 @pytest.mark.parametrize("is_recalled", [False, True])
 async def test_covered_payment_has_the_status_of_its_cover(new_gateway_dir, uetr, is_recalled):
     covered = re.sub(r"<SttlmMtd>\w+", "<SttlmMtd>COVE", name_unknown_bank(payment_on(uetr, 0)))
-    async with run_bank(new_gateway_dir()) as hub:
+    async with run_bank(new_gateway_dir()) as hub, follow_ledger(hub):
         assert await hub.answers(covered) == ["AG03"]
         assert await hub.answers(about(uetr, STATUS)) == ["PDNG"]
         await hub.answers(about(uetr, RECALL) if is_recalled else payment_on(uetr, 0, BANK))
@@ -307,3 +332,20 @@ async def test_gateway_does_not_start_beside_an_earlier_release(new_gateway_dir,
     with pytest.raises(OperationalError, match="safe_refunds: an earlier release"):
         async with run_gateway(new_gateway_dir(), safe_refunds=True):
             pass
+
+
+async def test_earlier_release_does_not_start_after_a_gateway_with_the_setting(
+    new_gateway_dir, tmp_path
+):
+    scripts, folder = tmp_path / "migrations", new_gateway_dir()
+    (scripts / "versions").mkdir(parents=True)
+    copy(migration_runner.MIGRATIONS / "versions/initial_schema.py", scripts / "versions")
+
+    async def start_with_earlier_revisions(**settings):
+        async with run_gateway(folder, **settings) as hub:
+            with patch.object(migration_runner, "MIGRATIONS", scripts):
+                await hub.database.write(migration_runner.migrate)
+
+    await start_with_earlier_revisions()
+    with pytest.raises(OperationalError, match="newer release that is incompatible"):
+        await start_with_earlier_revisions(safe_refunds=True)

@@ -10,6 +10,7 @@ from unittest.mock import Mock
 from urllib.parse import quote
 
 import pytest
+from msgspec import structs
 from sqlalchemy import delete, update
 
 from tallystick.cli.operator_support.record_kinds import KINDS
@@ -18,6 +19,8 @@ from tallystick.common.errors import OperationalError
 from tallystick.common.time_units import DAY_MS
 from tallystick.hub.builders import build_iban
 from tallystick.network.proofs.receipts import Status
+from tallystick.network.proofs.uetr_ids import derive_payment_id, parse_uetr_id
+from tallystick.network.wire.digest import ZERO
 from tallystick.services.books.backup.key_reconciliation import check_keys_at_startup, repair
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.books.people.payee_directory import add_payees
@@ -40,12 +43,14 @@ from tallystick.services.compliance.cases.freezes import (
 from tallystick.services.compliance.screening.hits import FROZEN_CUSTOMER, list_uncleared_hits
 from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
+from tallystick.services.iso.interbank.envelope import Notice
 from tallystick.services.iso.messages.customer_limits import CustomerLimit
 from tallystick.services.iso.payment.customer_check import CustomerCheck
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.screening.named_parties import extract_parties
-from tallystick.services.iso.store.interbank_store import State
+from tallystick.services.iso.store import interbank_store
+from tallystick.services.iso.store.interbank_store import Key, NewMessage, Side, State
 from tallystick.services.iso.store.limit_usage import store_limits
 from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.holdings import (
@@ -56,8 +61,9 @@ from tallystick.services.personal_data.name_index import search_names
 from tallystick.services.personal_data.person_keys import NAMES, compute_spelling_token
 from tests.books.dialects import DATABASES
 from tests.books.hub_customers import BAKER, OWN_AGENT, make_order, serve_hub_bank
-from tests.books.ledgers import ALDER
+from tests.books.ledgers import ALDER, BIRCH
 from tests.books.page_client import PageClient
+from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
 
 _NUMBERS = count(1)
 
@@ -319,6 +325,26 @@ def test_export_of_a_holder_without_a_first_day_asks_about_the_former_one(staff)
     assert list_amounts(staff.load("Rita", "Rita")) == []
 
 
+async def receive_related_message(bank, order, name, state):
+    """Store a return or a recall of a payment, for the payment's data subjects."""
+    key, uetr = Key(Side.RECEIVED, BIRCH, order.id), parse_uetr_id(order.id).uetr
+    row = (await bank.database.read(interbank_store.fetch_rows, [key]))[key]
+    (payment,) = interbank_store.decrypt_messages(bank.vault, [row])
+    message = parse_single_message(sample_document(name).replace(UETR, uetr))
+    if name.startswith("pacs.004"):
+        id_ = root = derive_payment_id(name, uetr)
+        related = structs.replace(payment, payment=id_, name=name, document=message.canonical)
+    else:
+        id_, root = message.content_hash, ZERO
+        related = Notice(id_, order.id, name, message.canonical, None)
+    fields = message.content, related, row.acknowledgement, None, state, row.people
+    rows = interbank_store.encrypt_messages(
+        bank.vault, [NewMessage(key._replace(id=id_), root, *fields)], {}
+    )
+    await bank.database.write(interbank_store.insert_rows, rows)
+    return id_
+
+
 def test_export_omits_a_withheld_incoming_payment(staff, bank, tmp_path, monkeypatch, capsys):
     (iban,), file = new_ibans(1), tmp_path / "export.json"
     delivered, withheld = orders = [make_order(BAKER, amount, ("Dora", iban)) for amount in (1, 2)]
@@ -332,6 +358,25 @@ def test_export_omits_a_withheld_incoming_payment(staff, bank, tmp_path, monkeyp
     assert [file.read_text().count(order.id.hex()) for order in (delivered, withheld)] == [2, 0]
     assert "withheld" in capsys.readouterr().out
     assert sorted(list_amounts(staff.load(iban))) == [1, 2]
+
+    for order in orders:
+        staff.run(receive_related_message(bank, order, "camt.056.001.08", State.ENDED))
+    return_id = staff.run(
+        receive_related_message(bank, delivered, "pacs.004.001.09", State.WITHHELD)
+    )
+
+    def count_ids(file):
+        commands.export(iban, tmp_path / "books.toml", file)
+        return [file.read_text().count(id_.hex()) for id_ in (delivered.id, withheld.id, return_id)]
+
+    assert count_ids(tmp_path / "withheld.json") == [3, 0, 0]
+    release = (
+        update(PASSED)
+        .where(PASSED.c.root.in_((withheld.id, return_id)))
+        .values(state=int(State.ENDED))
+    )
+    staff.run(bank.database.write(lambda connection: connection.execute(release).rowcount))
+    assert count_ids(tmp_path / "released.json") == [3, 3, 1]
 
 
 def test_export_by_a_messages_spelling_covers_the_whole_customer(staff):

@@ -11,7 +11,7 @@ def hold_back(gateway, name, payee=None):
     return incoming
 
 
-def seize(gateway, holder, raw):
+def seize(gateway, holder, raw=None, reference=None):
     scenario, bank = gateway.scenario, gateway.bank
     seizure = scenario.make_transaction(
         Seize,
@@ -19,7 +19,7 @@ def seize(gateway, holder, raw):
         holder=holder.account,
         creditor=scenario.blocked.account,
         by_authority=False,
-        reference=scenario.digest(raw),
+        reference=reference or scenario.digest(raw),
         asset="USD",
         amount_minor=AMOUNT_MINOR,
         cosigner=bank.reviewer.account,

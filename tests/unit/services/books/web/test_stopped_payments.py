@@ -13,36 +13,35 @@ from tallystick.deploy.bank.signing_setup import update_log
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
+from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.compliance.cases import progress
 from tallystick.services.compliance.restores.reopening import reopen_decisions
-from tallystick.services.compliance.screening.hits import ScreenedParty, clear_hit, confirm_hit
+from tallystick.services.compliance.screening.hits import clear_hit, confirm_hit
 from tallystick.services.compliance.screening.policy import Settings
 from tallystick.services.compliance.screening.records import _erase_screening_data
-from tallystick.services.compliance.screening.requests import (
-    ScreeningRequest,
-    add_requests,
-    outgoing_request_key,
-)
 from tallystick.services.database.tables.screening import BLOCKED, HITS
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.screening.administration import read_bank_status
-from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.late_screening import screen_ordered_payments
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.payment.pending_watch import PendingWatch
-from tallystick.services.iso.screening import ledger_blocks
 from tallystick.services.iso.screening.ledger_blocks import find_lifted_ids
-from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.screening.screener import MessageScreening
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
 from tests.unit.network.iso20022.samples import parse_single_message, sample_document
 from tests.unit.services.books.web.held_credits import seize
-
-WAIT_MS = 100_000
-MAY_WAIT = int(InstructionOption.MAY_QUEUE | InstructionOption.MAY_HOLD)
+from tests.unit.services.books.web.outgoing_hits import (
+    WAIT_MS,
+    assess,
+    build_refund_gate,
+    fund,
+    lift_block,
+    pass_deadline,
+    prepare_payment,
+    submit_hit,
+)
 
 
 @pytest.fixture(
@@ -53,52 +52,6 @@ def gateway(request, tmp_path_factory):
     url = "" if request.param == "sqlite" else request.getfixturevalue("server").create_database()
     with open_receiving_bank(tmp_path_factory.mktemp("stopped"), url) as receiving_bank:
         yield receiving_bank
-
-
-def prepare_payment(gateway, creditor, amount_minor, options=MAY_WAIT):
-    """Sign a payment of the settlement account, and store its creditor as the gateway does."""
-    account, until_ms = gateway.account, gateway.ledger.now_ms + WAIT_MS
-    leg = account, gateway.birch, "USD", amount_minor
-    raw = gateway.scenario.make_instruction(account, leg, options=options, settle_by_ms=until_ms)
-    party = ScreenedParty(creditor, "creditor")
-    people = (gateway.vault.get_or_create_person(*party.marks),)
-    key = outgoing_request_key(account.account, decode_canonical(raw).id)
-    request = ScreeningRequest(key, ALDER, account.account, None, until_ms, people, (party,))
-    gateway.run(gateway.database.write_durably(add_requests, gateway.vault, [request]))
-    gateway.harness.index_new_blocks()
-    return raw
-
-
-def assess(gateway, raw):
-    """Screen a payment as for a node, and return whether it has a hit."""
-    payment, digest = decode_canonical(raw), gateway.scenario.digest(raw)
-    (leg,) = payment.legs
-    to_screen = PaymentToScreen(
-        digest, ALDER, payment.account, payment.id, (leg.creditor,), "USD", leg.amount_minor
-    )
-    screener = gateway.bank.screening.screener
-    results = gateway.run(screener.screen([to_screen], gateway.ledger.now_ms, float("inf")))
-    gateway.run(screener.flush_findings())
-    return results[digest].is_hit
-
-
-def submit_hit(gateway, name, amount_minor, label="waiting", **options):
-    gateway.bank.import_name(name)
-    raw = prepare_payment(gateway, name, amount_minor, **options)
-    assert assess(gateway, raw)
-    gateway.scenario.seal(f"assessed {label}", gateway.flag(raw), raw)
-    gateway.work()
-    return raw
-
-
-def fund(gateway, amount_minor):
-    gateway.ledger.seal(gateway.ledger.make_issue(gateway.account, amount_minor))
-
-
-def pass_deadline(gateway):
-    gateway.ledger.now_ms += 3 * WAIT_MS
-    for _ in range(2):
-        gateway.ledger.seal()
 
 
 def report_rejection(gateway, raw, screening=None):
@@ -211,19 +164,16 @@ def test_rejection_waits_for_screening_and_for_a_hit_on_a_payment_that_was_never
 
 def decide_refund(gateway, id_):
     """Return the status of a failed payment under `safe_refunds`."""
-    payer, row = gateway.account.account, SimpleNamespace(number=1, key=id_)
-    gate = RefundGate(gateway.screening, gateway.harness.books, gateway.vault, ALDER, payer)
+    gate, row = build_refund_gate(gateway), SimpleNamespace(number=1, key=id_)
     gateway.harness.index_new_blocks()
     return gateway.run(gate.withhold([(row, None)], {1: Verdict("RJCT")}, is_repeat=True))[1].status
 
 
 def test_second_request_for_a_failed_payments_screening_keeps_its_result(gateway):
-    message, payer = parse_single_message(sample_document()), gateway.account.account
+    message, gate = parse_single_message(sample_document()), build_refund_gate(gateway)
     person = gateway.vault.get_or_create_person("name:debtor")
-    row = SimpleNamespace(number=1, key=urandom(32), people=person)
-    down = MessageScreening(gateway.database, gateway.vault, ALDER, lambda: 2**60, True)
-    gate = RefundGate(down, gateway.harness.books, gateway.vault, ALDER, payer)
-    payments, rejection = [(row, message)], Verdict("RJCT")
+    row = SimpleNamespace(number=1, key=urandom(32), people=person, is_resolved_as_paid=None)
+    payments, rejection = [(row, message)], Verdict("RJCT", is_from_marker=True)
     assert gateway.run(gate.withhold(payments, {1: rejection}))[1].status == "PDNG"
     gateway.screen()
     gateway.run(gateway.database.write(gate._add_requests, payments, {row.key: rejection}))
@@ -268,7 +218,7 @@ def erase_hit_beside_a_cleared_one(connection, erased_id, cleared_id):
 
 @pytest.mark.parametrize("database", DATABASES)
 def test_ledgers_block_outlives_its_hit_and_lifting_it_releases_one_payment(
-    request, tmp_path, monkeypatch, database
+    request, tmp_path, database
 ):
     url = "" if database == "sqlite" else request.getfixturevalue("server").create_database()
     with open_receiving_bank(tmp_path, url) as gateway:
@@ -291,20 +241,10 @@ def test_ledgers_block_outlives_its_hit_and_lifting_it_releases_one_payment(
                 gateway.run(write(confirm_hit, ALDER, hit_id, gateway.ledger.now_ms))
             gateway.ledger.now_ms += 1_000
 
-        def lift_block(raw):
-            fields = {
-                "reference": gateway.scenario.digest(raw),
-                "lift": int(RestrictionFlag.BLOCK_AMOUNT),
-            }
-            lift = gateway.scenario.make_restriction(
-                gateway.bank.root, gateway.account, 0, **fields
-            )
-            gateway.scenario.seal("lifted", lift)
-
         pass_deadline(gateway)
         confirm_hits()
         seize(gateway, gateway.account, seized)
-        lift_block(licensed)
+        lift_block(gateway, gateway.scenario.digest(licensed))
         assert list_statuses() == ["BLCK", "RJCT", "BLCK"]
         confirm_hits()
         assert list_statuses() == ["BLCK"] * 3
@@ -316,15 +256,12 @@ def test_ledgers_block_outlives_its_hit_and_lifting_it_releases_one_payment(
         assert gateway.run(books.run_query(find_lifted_ids, ALDER, 0))[0] == {ids[1]}
         watch = PendingWatch(books, gateway.account.account, lambda: None, lambda: 0, gate)
         assert [gateway.run(watch.check()) for _ in range(2)] == [1, 0]
-        lift_block(blocked)
+        lift_block(gateway, gateway.scenario.digest(blocked))
         assert (list_statuses(), gateway.run(watch.check())) == (["BLCK", "RJCT", "RJCT"], 1)
         gateway.run(write(reopen_decisions, gateway.vault, gateway.ledger.now_ms + WAIT_MS))
         assert list_statuses() == ["BLCK", "PDNG", "PDNG"]  # the books are behind the restore
         pass_deadline(gateway)
-        ids.append(urandom(32))  # the books have no outcome for it
-        assert list_statuses() == ["BLCK", "RJCT", "RJCT", "RJCT"]
-        monkeypatch.setattr(ledger_blocks, "list_blocking_gaps", lambda *_: ["gap"])
-        assert list_statuses() == ["BLCK", "RJCT", "RJCT", "PDNG"]
+        assert list_statuses() == ["BLCK", "RJCT", "RJCT"]
 
 
 def test_case_says_that_a_declined_payment_was_blocked_only_in_part(gateway):
