@@ -35,7 +35,7 @@ from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.submission import send_and_report
 from tallystick.network.proofs.payment_events import own_legs
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.approval_terms import format_totals
+from tallystick.wallet.core.approval_terms import Label, format_totals
 from tallystick.wallet.core.change_description import format_grouped_amount
 from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 from tallystick.wallet.core.outcomes import Outcome
@@ -107,12 +107,12 @@ def _summarize(approval: ListedApproval, wallet: Wallet) -> tuple[str, str, str]
         )
     description = describe_approval(approval, wallet)
     facts, title = dict(description.facts), description.title
-    if "Debtor" in facts:
-        title += f", {facts['Debtor']} → {facts.get('Creditor', '')}"
+    if Label.DEBTOR in facts:
+        title += f", {facts[Label.DEBTOR]} → {facts.get(Label.CREDITOR, '')}"
     return (
         approval.id[:16],
         state,
-        f"{title} ({facts['Reference']})" if "Reference" in facts else title,
+        f"{title} ({facts[Label.REFERENCE]})" if Label.REFERENCE in facts else title,
     )
 
 
@@ -220,7 +220,7 @@ def show_batch(batch: ApprovalBatch, wallet: Wallet, json: bool) -> None:
     typer.echo(escape_controls(format_batch_title(batch.file_name, len(batch.approvals))))
     first = batch.approvals[0]
     label = "to approve" if batch.waiting else "total"
-    payer = dict(describe_approval(first, wallet).facts)["From"]
+    payer = dict(describe_approval(first, wallet).facts)[Label.FROM]
     show_pairs({"from": payer, label: "; ".join(totals), "batch": batch.id})
     for step in first.history if batch.file_name else ():
         reason = f": {step.reason}" if step.reason else ""

@@ -30,7 +30,8 @@ def run_with_books(config: Path, operation: "Callable[[Books, BooksConfig], Awai
     from tallystick.services.database.tables.permanent import GENERATIONS
     from tallystick.services.personal_data.vault import open_vault
     from tallystick.services.runtime.books_config import database_url, load_config
-    from tallystick.services.sql.connections import NOT_INITIALIZED, open_database
+    from tallystick.services.sql.connections import open_database
+    from tallystick.services.sql.errors import NotInitialized
 
     async def run() -> T:
         settings = load_config(config)
@@ -40,7 +41,7 @@ def run_with_books(config: Path, operation: "Callable[[Books, BooksConfig], Awai
         vault = open_vault(settings, config)
         try:
             if not await database.read(lambda store: inspect(store).has_table(GENERATIONS.name)):
-                raise OperationalError(NOT_INITIALIZED)
+                raise NotInitialized
             books = Books(database, genesis, vault=vault)
             await check_migration_allowed(database, settings.migrate_at_start)
             await prepare_databases(books)

@@ -12,6 +12,7 @@ from tallystick.cli.wallet_support.output import (
 )
 from tallystick.wallet.core.approval_terms import (
     Description,
+    Label,
     TransactionDescriber,
     read_paid_request,
 )
@@ -47,7 +48,7 @@ def build_approval_document(approval: "ListedApproval", wallet: "Wallet") -> dic
         "id": approval.id,
         "state": approval.state,
         "title": description.title,
-        "terms": dict(description.facts) | {"ID": approval.transaction.id.hex()},
+        "terms": dict(description.facts) | {Label.ID: approval.transaction.id.hex()},
         "batch": approval.batch,
         "message": None if approval.message is None else approval.message.decode(),
         "threshold": approval.threshold,

@@ -229,6 +229,6 @@ def read_password(path: Path | None, *, confirm: bool = False, prompt: str = "Pa
                 prompt, hide_input=True, confirmation_prompt=confirm, err=True
             )
     except typer.Abort:
-        name = "password" if prompt == "Password" else prompt
+        name = prompt if prompt.isupper() else prompt.lower()
         raise BadKeystore(f"no {name} was given", hint="Pass --password-file FILE.") from None
     return password

@@ -33,6 +33,9 @@ from localnet.network import BOOKS
 from localnet.waiting import wait_until
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.receipts import Outcome, Status
+from tallystick.services.compliance.alerts import alert_id
+from tallystick.services.database.cursor import parse_position
+from tallystick.services.fraud.monitoring.monitor import derive_rule_alert_key
 from tallystick.services.fraud.synthetic.population import PaymentAttempt
 
 BANK: Final = "bank-a"
@@ -349,5 +352,9 @@ class FraudDemo(Demo):
 
 
 def is_from_rule(rule_name: str, alert: dict[str, Any]) -> bool:
-    """A monitoring rule's alert has the rule's identifier from rules.toml as its `title`."""
-    return bool(alert["source"] == "rule" and alert["title"] == rule_name)
+    """Return whether an alert has the id that this rule gives to an alert about its payment."""
+    if alert["source"] != "rule" or not (payment := alert["payment"]):
+        return False
+    bank = payment["payer" if alert["side"] == "outgoing" else "payee"]["participant"]
+    key = derive_rule_alert_key(bank, parse_position(payment["place"]).position, 0, rule_name)
+    return bool(alert["id"] == alert_id(key))

@@ -5,7 +5,7 @@ from sqlalchemy import Connection, inspect, select
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, genesis_hash
 from tallystick.services.database.tables.permanent import GENERATIONS
-from tallystick.services.sql.connections import NOT_INITIALIZED
+from tallystick.services.sql.errors import NotInitialized
 
 
 class WrongNetwork(OperationalError):
@@ -24,7 +24,7 @@ def check_network(connection: Connection, genesis: Genesis) -> None:
     if inspect(connection).has_table(GENERATIONS.name):
         stored_hash = connection.execute(select(GENERATIONS.c.genesis).limit(1)).scalar()
     if stored_hash is None:
-        raise OperationalError(NOT_INITIALIZED)
+        raise NotInitialized
     if stored_hash != genesis_hash(genesis):
         raise WrongNetwork(
             "this database belongs to another network. Configure a different database, or use "

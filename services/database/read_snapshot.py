@@ -29,7 +29,8 @@ from tallystick.services.database.tables.permanent import GENERATIONS
 from tallystick.services.database.view_models import AsOf
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.changes import Topic
-from tallystick.services.sql.connections import NOT_INITIALIZED, Database
+from tallystick.services.sql.connections import Database
+from tallystick.services.sql.errors import NotInitialized
 from tallystick.wallet.transport.network_file import NetworkFile
 
 P = ParamSpec("P")
@@ -179,11 +180,7 @@ class Books:
         """Return the banks as of the last indexed block, or the founders if there is none yet."""
         try:
             return await self.run_query_on_any_schema(lambda snapshot: snapshot.banks)
-        except Refused:
-            return Banks.of(self.genesis)
-        except OperationalError as error:
-            if str(error) != NOT_INITIALIZED:
-                raise
+        except (Refused, NotInitialized):
             return Banks.of(self.genesis)
 
     async def find_bank(self, name_or_id: str | int) -> Bank | None:

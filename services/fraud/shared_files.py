@@ -27,7 +27,8 @@ from tallystick.services.fraud.model_approval import (
 )
 from tallystick.services.fraud.monitoring.rule_store import RULE_LOG, read_rule_file
 from tallystick.services.sql.changes import Topic, announce
-from tallystick.services.sql.connections import NOT_INITIALIZED, Database
+from tallystick.services.sql.connections import Database
+from tallystick.services.sql.errors import NotInitialized
 
 _FILE_NAME: Final = re.compile(rf"{re.escape(LOG_FILE)}|[0-9a-f]{{64}}(/[a-z]+)?\.[a-z]+")
 
@@ -179,8 +180,10 @@ async def synchronize_directories(config: FraudConfig) -> dict[Path, Operational
             await files.refresh()
         finally:
             await database.close()
+    except NotInitialized:
+        return {}
     except OperationalError as error:
-        return {} if str(error) == NOT_INITIALIZED else {config.books: error}
+        return {config.books: error}
     files.update_directories()
     return files.errors
 

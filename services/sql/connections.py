@@ -32,6 +32,7 @@ from tallystick.services.sql.engines import create_postgres_engine, create_sqlit
 from tallystick.services.sql.errors import (
     RETRYABLE_READ_STATES,
     WRITE_CONFLICT_STATES,
+    NotInitialized,
     Unreachable,
     get_sqlstate,
     postgres_error_message,
@@ -85,9 +86,6 @@ RETRY_S: Final = 1.0
 """Interval between connection attempts while the database is down at startup."""
 WAIT_LOG_INTERVAL_S: Final = 30.0
 """Interval between log messages while waiting for the database."""
-NOT_INITIALIZED: Final = (
-    "the books database has not been initialized; run `tallystick books run` first"
-)
 
 
 class Database(Protocol):
@@ -258,7 +256,7 @@ class SqliteDatabase:
             if not self._file_exists:  # SQLite would create the file, possibly with the wrong owner
                 self._file_exists = self.path.exists() and self.path.stat().st_size > 0
                 if not self._file_exists:
-                    raise OperationalError(NOT_INITIALIZED)
+                    raise NotInitialized
             with self._borrow_connection(self._read_engine) as connection, connection.begin():
                 return work(connection, *args, **kwargs)
 

@@ -77,6 +77,13 @@ or a replica that lacks a new table or column.
 """
 
 
+class NotInitialized(OperationalError):
+    """The books database has no tables yet."""
+
+    def __str__(self) -> str:
+        return "the books database has not been initialized; run `tallystick books run` first"
+
+
 class Unreachable(OperationalError):
     """The database server is currently unreachable."""
 

@@ -4,10 +4,12 @@ An approver must see what they sign, so the description is derived from the tran
 books service's pages and the command line share it.
 """
 
-from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
-from typing import Final, TypeAlias, assert_never
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+from typing import Final, NamedTuple, TypeAlias, assert_never
 
+from tallystick.network.proofs.payment_events import own_legs
 from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
@@ -66,6 +68,39 @@ _RESOLVE_TITLES: Final = {
     ResolveAction.VOID: "Void an authorization of {}",
 }
 _RULING_VERBS: Final = {Ruling.LET_GO: "Release", Ruling.DENY: "Deny", Ruling.CANCEL: "Cancel"}
+
+
+class Label(StrEnum):
+    """The terms that code selects. The values are keys in the JSON of `tallystick approval`."""
+
+    FROM = "From"
+    ON_BEHALF_OF = "On behalf of"
+    TO = "To"
+    PAYER = "Payer"
+    ID = "ID"
+    REFERENCE = "Reference"
+    PAYMENT_DIGEST = "Payment digest"
+    PAYMENT_REQUEST = "Payment request"
+    PAYLOAD = "Request or message"
+    MANUAL_REVIEW = "Manual review"
+    QUEUE = "Queue"
+    CUTOFF = "Cut-off"
+    SETTLE_BY = "Settle by"
+    VALID_UNTIL = "Valid until"
+    DEBTOR = "Debtor"
+    DEBTOR_ACCOUNT = "Debtor's account"
+    CREDITOR = "Creditor"
+    CREDITOR_ACCOUNT = "Creditor's account"
+    END_TO_END_ID = "End-to-end ID"
+    UETR = "UETR"
+    MESSAGE = "Message"
+
+
+class NamedAccount(NamedTuple):
+    """An account in a description. Its name may be empty."""
+
+    name: str
+    id: bytes
 
 
 def approval_validity_ms(max_validity_ms: int) -> int:
@@ -127,20 +162,29 @@ class Description:
 
     title: str
     facts: tuple[Fact, ...]
+    parties: Mapping[str, NamedAccount] = field(default_factory=dict)
+    """The accounts behind the facts that name the sender, the payer and the payee."""
+    amount: str = ""
+    """The amount of a plain payment to one payee."""
+
+    @property
+    def reference(self) -> str:
+        """The payment's reference, or an empty string."""
+        return dict(self.facts).get(Label.REFERENCE, "")
 
     def with_request(self, request: PaymentRequest | None) -> "Description":
         """Show the reference of the request that the transaction pays, in place of its hash."""
         if request is None or not request.reference:
             return self
         facts = tuple(fact for fact in self.facts if fact[1] != request.commitment.hex())
-        return Description(self.title, facts).with_reference(request.reference)
+        return replace(self, facts=facts).with_reference(request.reference)
 
     def with_reference(self, reference: str) -> "Description":
         """Show the text whose hash is the transaction's id, if there is one, in place of the id."""
         if not reference:
             return self
-        facts = (fact for fact in self.facts if fact[0] != "ID")
-        return Description(self.title, (("Reference", reference), *facts))
+        facts = (fact for fact in self.facts if fact[0] != Label.ID)
+        return replace(self, facts=((Label.REFERENCE, reference), *facts))
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,14 +198,26 @@ class TransactionDescriber:
 
     def describe(self, transaction: Approvable) -> Description:
         """Return a transaction in words."""
-        title, *facts = self._format_title(transaction), *self._iter_details(transaction)
+        accounts = dict(_iter_parties(transaction))
+        facts = [(label, self._format_full_name(id_)) for label, id_ in accounts.items()]
+        facts += self._iter_details(transaction)
         if transaction.payload_root != ZERO:
-            facts.append(("Request or message", transaction.payload_root.hex()))
+            facts.append((Label.PAYLOAD, transaction.payload_root.hex()))
         facts += [
-            ("ID", transaction.id.hex()),
-            ("Valid until", self._describe_time(transaction.valid_until_ms)),
+            (Label.ID, transaction.id.hex()),
+            (Label.VALID_UNTIL, self._describe_time(transaction.valid_until_ms)),
         ]
-        return Description(title, tuple(facts))
+        parties = {
+            label: NamedAccount(self.name_account(id_), id_) for label, id_ in accounts.items()
+        }
+        amount = self._format_paid_amounts(transaction) if _is_plain_payment(transaction) else ""
+        return Description(self._format_title(transaction), tuple(facts), parties, amount)
+
+    def _format_paid_amounts(self, transaction: Approvable) -> str:
+        totals: dict[str, int] = {}
+        for leg in own_legs(transaction):
+            totals[leg.asset] = totals.get(leg.asset, 0) + leg.amount_minor
+        return " and ".join(self._format_amount(total, asset) for asset, total in totals.items())
 
     def _format_title(self, transaction: Approvable) -> str:
         if isinstance(transaction, Instruction):
@@ -191,11 +247,7 @@ class TransactionDescriber:
                 assert_never(transaction)
 
     def _format_instruction_title(self, instruction: Instruction) -> str:
-        totals: dict[str, int] = {}
-        for leg in instruction.legs:
-            if leg.debtor == instruction.account:
-                totals[leg.asset] = totals.get(leg.asset, 0) + leg.amount_minor
-        amounts = " and ".join(self._format_amount(total, asset) for asset, total in totals.items())
+        amounts = self._format_paid_amounts(instruction)
         if any(leg.debtor != instruction.account for leg in instruction.legs):
             return f"Commit {amounts or 'nothing'} to a deal"
         payees = {leg.creditor for leg in instruction.legs}
@@ -206,25 +258,18 @@ class TransactionDescriber:
 
     def _iter_details(self, transaction: Approvable) -> Iterator[Fact]:
         """Yield a label and a value for each detail that an approver should see."""
-        is_payer = bool(transaction.totals_by_asset())
-        sender_label = "From" if is_payer else "On behalf of"
-        yield sender_label, self._format_full_name(transaction.account)
-        if isinstance(transaction, Transfer | Payment | Issue | Decide):
-            yield "To", self._format_full_name(transaction.creditor)
-        if isinstance(transaction, ManageQueue | Resolve):
-            yield "Payer", self._format_full_name(transaction.payer)
         if isinstance(transaction, ManageQueue | Resolve | Decide):
-            yield "Payment digest", transaction.payment.hex()
+            yield Label.PAYMENT_DIGEST, transaction.payment.hex()
         if isinstance(transaction, Instruction):
             yield from self._iter_instruction_details(transaction)
         if isinstance(transaction, Payment):
-            yield "Manual review", "The payment may be held, with its funds reserved"
+            yield Label.MANUAL_REVIEW, "The payment may be held, with its funds reserved"
             if transaction.priority:
                 yield "Priority", _priority_name(transaction.priority)
         if isinstance(transaction, Payment | Instruction) and transaction.request != ZERO:
-            yield "Payment request", transaction.request.hex()
+            yield Label.PAYMENT_REQUEST, transaction.request.hex()
         if isinstance(transaction, Transfer | Instruction) and transaction.settle_by_ms:
-            yield "Settle by", self._describe_time(transaction.settle_by_ms)
+            yield Label.SETTLE_BY, self._describe_time(transaction.settle_by_ms)
         if isinstance(transaction, ReplaceKeys):
             yield "Account", self._format_full_name(transaction.holder)
             for number, key in enumerate(transaction.keys, 1):
@@ -242,18 +287,16 @@ class TransactionDescriber:
             is_paid_by_sender = leg.debtor == instruction.account
             source = "" if is_paid_by_sender else f" from {self._format_full_name(leg.debtor)}"
             amount = self._format_amount(leg.amount_minor, leg.asset)
-            if is_paid_by_sender and len(instruction.legs) == 1:
-                yield "To", self._format_full_name(leg.creditor)
-            else:
+            if not _has_one_payee(instruction):
                 yield f"Leg {number}", f"{amount}{source} to {self._format_full_name(leg.creditor)}"
         if instruction.is_authorization:
             yield "May be captured by", self._format_full_name(instruction.capturer)
         if instruction.options & InstructionOption.MAY_HOLD:
-            yield "Manual review", "The payment may be held, with its funds reserved"
+            yield Label.MANUAL_REVIEW, "The payment may be held, with its funds reserved"
         if instruction.options & InstructionOption.MAY_QUEUE:
-            yield "Queue", f"May be queued with {_priority_name(instruction.priority)} priority"
+            yield Label.QUEUE, f"May be queued with {_priority_name(instruction.priority)} priority"
         if instruction.options & InstructionOption.FOR_CUSTOMER:
-            yield "Cut-off", "The cut-off for customer payments applies"
+            yield Label.CUTOFF, "The cut-off for customer payments applies"
         if instruction.earliest_ms:
             yield "Not before", self._describe_time(instruction.earliest_ms)
 
@@ -269,6 +312,26 @@ class TransactionDescriber:
     def _format_full_name(self, account: bytes) -> str:
         name = self.name_account(account)
         return f"{name}, account {account.hex()}" if name else account.hex()
+
+
+def _iter_parties(transaction: Approvable) -> Iterator[tuple[str, bytes]]:
+    yield Label.FROM if transaction.totals_by_asset() else Label.ON_BEHALF_OF, transaction.account
+    if isinstance(transaction, Transfer | Payment | Issue | Decide):
+        yield Label.TO, transaction.creditor
+    if isinstance(transaction, Instruction) and _has_one_payee(transaction):
+        yield Label.TO, transaction.legs[0].creditor
+    if isinstance(transaction, ManageQueue | Resolve):
+        yield Label.PAYER, transaction.payer
+
+
+def _is_plain_payment(transaction: Approvable) -> bool:
+    if isinstance(transaction, Instruction):
+        return _has_one_payee(transaction) and not transaction.is_authorization
+    return isinstance(transaction, Transfer | Payment)
+
+
+def _has_one_payee(instruction: Instruction) -> bool:
+    return len(instruction.legs) == 1 and instruction.legs[0].debtor == instruction.account
 
 
 def _priority_name(priority: int) -> str:

@@ -4,16 +4,16 @@ The transaction commits to the message, so these facts are as much a part of wha
 amount. The books service's pages and the command line share them.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from tallystick.network.iso20022.entry_details import extract_details
 from tallystick.network.iso20022.errors import Unreadable
 from tallystick.network.iso20022.messages import read
 from tallystick.network.iso20022.values import Account, Agent, Party
-from tallystick.wallet.core.approval_terms import Description, Fact
+from tallystick.wallet.core.approval_terms import Description, Fact, Label
 from tallystick.wallet.errors import Untrusted
 
-_HASH_LABELS = ("Payment request", "Request or message")
+_HASH_LABELS = (Label.PAYMENT_REQUEST, Label.PAYLOAD)
 """The labels under which a transaction's own description shows the commitment."""
 
 
@@ -38,16 +38,16 @@ def summarize_message(document: bytes) -> MessageSummary:
     texts = (*remittance.references, *remittance.documents, *remittance.texts) if remittance else ()
     debtor = _format_name(details.debtor or details.debtor_agent)
     creditor = _format_name(details.creditor or details.creditor_agent)
-    facts = {
-        "Debtor": debtor,
-        "Debtor's account": _format_account(details.debtor_account, details.debtor_agent),
-        "Creditor": creditor,
-        "Creditor's account": _format_account(details.creditor_account, details.creditor_agent),
-        "Reference": "; ".join(texts),
+    facts: dict[str, str] = {
+        Label.DEBTOR: debtor,
+        Label.DEBTOR_ACCOUNT: _format_account(details.debtor_account, details.debtor_agent),
+        Label.CREDITOR: creditor,
+        Label.CREDITOR_ACCOUNT: _format_account(details.creditor_account, details.creditor_agent),
+        Label.REFERENCE: "; ".join(texts),
         "Reason for return": " ".join((reason.code or "", *reason.texts)).strip() if reason else "",
-        "End-to-end ID": details.ids.end_to_end or "",
-        "UETR": details.ids.uetr or "",
-        "Message": f"{message.name}, {details.message_id}",
+        Label.END_TO_END_ID: details.ids.end_to_end or "",
+        Label.UETR: details.ids.uetr or "",
+        Label.MESSAGE: f"{message.name}, {details.message_id}",
     }
     reference = "Return" if reason else next(iter(texts), details.ids.end_to_end or "")
     return MessageSummary(
@@ -58,7 +58,7 @@ def summarize_message(document: bytes) -> MessageSummary:
 def add_message_facts(description: Description, summary: MessageSummary) -> Description:
     """Put a message's facts in place of the hash by which a transaction commits to it."""
     own_facts = (fact for fact in description.facts if fact[0] not in _HASH_LABELS)
-    return Description(description.title, (*summary.facts, *own_facts))
+    return replace(description, facts=(*summary.facts, *own_facts))
 
 
 def _format_name(party: Agent | Party | None) -> str:

@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
+from tallystick.wallet.core.alert_facts import ROLE_FACT
 from tallystick.wallet.core.approvals import Signer, sign_and_verify
 from tallystick.wallet.core.screening_statements import compute_statement_digest, describe_action
 from tallystick.wallet.errors import (
@@ -406,9 +407,11 @@ def _error_from_response(response: HttpAnswer) -> WalletError:
 
 def _merge_roles(alerts: list[_Alert]) -> tuple[HitFact, ...]:
     """Return the facts of a hit's first alert, with the party's roles in all of them."""
-    roles = ", ".join(fact.value for item in alerts for fact in item.facts if fact.label == "Role")
-    merged = HitFact("Role", ", ".join(dict.fromkeys(roles.split(", "))))
-    return tuple(merged if fact.label == "Role" else fact for fact in alerts[0].facts)
+    roles = ", ".join(
+        fact.value for item in alerts for fact in item.facts if fact.label == ROLE_FACT
+    )
+    merged = HitFact(ROLE_FACT, ", ".join(dict.fromkeys(roles.split(", "))))
+    return tuple(merged if fact.label == ROLE_FACT else fact for fact in alerts[0].facts)
 
 
 def _group_alerts_by_hit(case: _Case) -> list[ScreeningHit]:

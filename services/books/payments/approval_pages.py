@@ -5,6 +5,7 @@ the page offers to send the same bytes again, and never says that the transactio
 """
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final, cast
 
 import structlog
@@ -202,6 +203,6 @@ def describe_approvals(
         if view.stored.message is not None:
             summary = summarize_message(view.stored.message.document)
             facts = add_message_facts(description, summary).facts
-            description = Description(build_title(description, summary), facts)
+            description = replace(description, title=build_title(description, summary), facts=facts)
         rows.append((view, description.with_reference(view.reference), summary))
     return rows

@@ -32,6 +32,7 @@ from tallystick.services.database.queries import limit_findings, rejection_advic
 from tallystick.services.database.queries.bank_decisions import describe_status
 from tallystick.services.database.queries.entry_advice import DAY_CLOSED_ADVICE, advice_for_entry
 from tallystick.services.database.view_models import AsOf
+from tallystick.wallet.core.alert_facts import ROLE_FACT
 from tallystick.wallet.core.change_description import RULE_SCOPES, format_score, format_score_rule
 
 WEB_FOLDER: Final = Path(__file__).parent
@@ -152,6 +153,7 @@ class PageRenderer:
             "network": genesis.name,
             "exponents": _Decimals({asset.code: asset.exponent for asset in genesis.assets}),
             "static": self.statics.url,
+            "role_fact": ROLE_FACT,
             "zone_key": zone.info.key,
             "when": zone.format_datetime,
             "clock": zone.format_time,

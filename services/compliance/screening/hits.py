@@ -29,6 +29,7 @@ from tallystick.services.personal_data.identifiers import fold_text, name_identi
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched
 from tallystick.services.sql.changes import Topic, announce, change_rows
+from tallystick.wallet.core.alert_facts import ROLE_FACT
 
 HitState = Literal["open", "cleared", "confirmed"]
 FreezeState = Literal["due", "done", "declined", "lift"]
@@ -91,7 +92,7 @@ class ScreenedParty(Struct, frozen=True):
     def facts(self) -> tuple[tuple[str, str], ...]:
         """What the bank knows about the party besides its name, as labelled values."""
         facts = (
-            ("Role", self.role),
+            (ROLE_FACT, self.role),
             ("Type", self.party_type),
             ("Identifiers", ", ".join(self.identifiers)),
             ("Date of birth", self.birth_date),

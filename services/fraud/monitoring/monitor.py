@@ -181,10 +181,15 @@ def group_by_customer(payment: ObservedPayment) -> ObservedPayment:
 def is_alert_of_rules(key: bytes, bank: int, position: int, rule_names: Sequence[str]) -> bool:
     """Return whether one of these rules has raised the stored alert about a payment."""
     return any(
-        key == derive_storage_key(bank, AlertSource.RULE, _build_rule_key(position, leg, name))
+        key == derive_rule_alert_key(bank, position, leg, name)
         for leg in range(LEGS_MAX)
         for name in rule_names
     )
+
+
+def derive_rule_alert_key(bank: int, position: int, leg: int, rule_name: str) -> bytes:
+    """Return the stored key of a rule's alert about one leg of a payment."""
+    return derive_storage_key(bank, AlertSource.RULE, _build_rule_key(position, leg, rule_name))
 
 
 def _build_rule_key(position: int, leg: int, rule_name: str) -> str:

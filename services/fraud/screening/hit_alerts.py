@@ -33,6 +33,7 @@ from tallystick.services.compliance.screening.requests import (
 )
 from tallystick.services.compliance.screening.stopped_payments import stop_payment
 from tallystick.services.personal_data.vault import Vault
+from tallystick.wallet.core.alert_facts import ROLE_FACT
 
 DESCRIBED_MAX: Final = 10
 """Maximum number of matches that an alert describes. The hit keeps all of them."""
@@ -176,7 +177,7 @@ def _build_alert(finding: Finding, role: str, hit: Hit, now_ms: int) -> NewAlert
     if omitted_count := len(hit.matches) - len(top_matches):
         reasons.append(f"{omitted_count} more entries match with lower scores.")
     facts = [
-        ("Role", role),
+        (ROLE_FACT, role),
         ("Identifiers", ", ".join(party.identifiers)),
         ("Date of birth", party.birth_date),
     ]

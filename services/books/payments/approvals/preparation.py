@@ -101,7 +101,7 @@ def describe_for_viewer(
             *_describe_target_payment(snapshot, viewer, transaction, terms),
             *description.facts,
         )
-        return Description(description.title, facts)
+        return replace(description, facts=facts)
     return description
 
 

@@ -1,34 +1,38 @@
 """Selects the terms on which an approver decides. The page lists all terms under "Details".
 
-The labels serve as keys, as they do in the JSON output of `tallystick approval`. A term that is not
-named here is always shown.
+A term that is not named here is always shown.
 """
 
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from tallystick.services.books.web.formatting import abbreviate_id
-from tallystick.wallet.core.approval_terms import Description, Fact
+from tallystick.wallet.core.approval_terms import Description, Fact, Label
 from tallystick.wallet.history.approval_messages import MessageSummary
 
 _TECHNICAL_LABELS: Final = frozenset(
     {
-        "ID",
-        "Payment digest",
-        "Payment request",
-        "Request or message",
-        "Manual review",
-        "Cut-off",
-        "Valid until",
+        Label.ID,
+        Label.PAYMENT_DIGEST,
+        Label.PAYMENT_REQUEST,
+        Label.PAYLOAD,
+        Label.MANUAL_REVIEW,
+        Label.CUTOFF,
+        Label.VALID_UNTIL,
     }
 )
 _GATEWAY_LABELS: Final = frozenset(
-    {"End-to-end ID", "UETR", "Message", "From", "Queue", "Settle by"}
+    {Label.END_TO_END_ID, Label.UETR, Label.MESSAGE, Label.FROM, Label.QUEUE, Label.SETTLE_BY}
 )
 """What the gateway fills in alike for every payment."""
-_MESSAGE_ACCOUNTS: Final = {"Debtor": "Debtor's account", "Creditor": "Creditor's account"}
-_OWN_ACCOUNT_LABELS: Final = ("From", "On behalf of", "Payer")
-_PAGE_LABELS: Final = {"Valid until": "Approve by", "Settle by": "Once approved, expires"}
+_MESSAGE_ACCOUNTS: Final = {
+    Label.DEBTOR: Label.DEBTOR_ACCOUNT,
+    Label.CREDITOR: Label.CREDITOR_ACCOUNT,
+}
+_PAGE_LABELS: Final[dict[str, str]] = {
+    Label.VALID_UNTIL: "Approve by",
+    Label.SETTLE_BY: "Once approved, expires",
+}
 
 
 class Term(NamedTuple):
@@ -41,8 +45,9 @@ class Term(NamedTuple):
 
 def build_title(description: Description, message: MessageSummary) -> str:
     """Return a gateway payment's title, with its creditor in place of the ledger's payee."""
-    action, _, payee = description.title.partition(" to ")
-    return f"{action} to {message.creditor or payee}"
+    if description.amount and message.creditor:
+        return f"Pay {description.amount} to {message.creditor}"
+    return description.title
 
 
 def list_all_terms(description: Description) -> list[Fact]:
@@ -64,12 +69,11 @@ def iter_main_terms(
     for label, value in description.facts:
         if label in hidden_labels:
             continue
-        name, separator, account = value.rpartition(", account ")
-        if not separator or label not in ("To", *_OWN_ACCOUNT_LABELS):
+        holder = description.parties.get(label)
+        if holder is None or not holder.name:
             yield Term(_PAGE_LABELS.get(label, label), value)
-        elif label == "To" and message is not None:
-            yield Term("Paid through", f"{name} · {abbreviate_id(bytes.fromhex(account))}")
-        elif label == "To":
-            yield Term(label, name, account)
+        elif label is Label.TO and message is None:
+            yield Term(label, holder.name, holder.id.hex())
         else:
-            yield Term(label, f"{name} · {abbreviate_id(bytes.fromhex(account))}")
+            heading = "Paid through" if label is Label.TO else label
+            yield Term(heading, f"{holder.name} · {abbreviate_id(holder.id)}")

@@ -5,18 +5,20 @@ from tallystick.services.books.payments.approvals.summary import (
     iter_main_terms,
     list_all_terms,
 )
-from tallystick.wallet.core.approval_terms import Description
+from tallystick.wallet.core.approval_terms import Description, Label, NamedAccount
 from tallystick.wallet.history.approval_messages import MessageSummary, add_message_facts
 
 ACCOUNT = "ab" * 20
 PAYMENT = Description(
     "Pay 5.00 EUR to Birch",
     (
-        ("To", f"Birch, account {ACCOUNT}"),
+        (Label.TO, f"Birch, account {ACCOUNT}"),
         ("Not before", "noon"),
         ("ID", "cd" * 32),
         ("Valid until", "midnight"),
     ),
+    {Label.TO: NamedAccount("Birch", bytes.fromhex(ACCOUNT))},
+    "5.00 EUR",
 )
 
 
