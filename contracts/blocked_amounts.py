@@ -7,6 +7,9 @@ while a screening row applies to it, and the queued payments that ended while th
 
 The list is spread over `BUCKETS` records that each drop their oldest entry, so it needs no expiry.
 The account's secret seed selects the record, or a payer could push its own payment out.
+
+From level 10, the attester needs no such permission where a screening row applies, and credits are
+no longer listed. A busy account would forget them within minutes.
 """
 
 from typing import Annotated, Final, Literal, NamedTuple
@@ -15,8 +18,13 @@ from msgspec import Meta, Struct
 
 from tallystick.common.errors import require_present
 from tallystick.contracts.aml.measures.definition import Attempt
-from tallystick.contracts.aml.restriction_changes import plan_payment_block
+from tallystick.contracts.aml.restriction_changes import (
+    OVERFLOW_REFERENCE,
+    RestrictionChange,
+    plan_payment_block,
+)
 from tallystick.contracts.authorization import ROOT_SERIAL
+from tallystick.contracts.restriction_store import RestrictionStore
 from tallystick.contracts.roles import is_bank_own_account
 from tallystick.contracts.state import WorkingSet
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
@@ -41,6 +49,9 @@ WORK_BLOCKABLE: Final = 6
 
 RESTRICTIONS_PER_UNIT: Final = 4
 """The restrictions that one metered unit pays to search and to apply again after a change."""
+
+WORK_SEPARATE_BLOCK: Final = 10
+"""From level 10, the metered cost of rewriting a separate block and the account's totals."""
 
 _ENTRY: Final = Tag(b"tallystick/blockable")
 
@@ -108,9 +119,12 @@ def block_returned_funds(working_set: WorkingSet, payment: Transaction, digest: 
     state = working_set.controls.get_account_state(payment.account)
     is_pooled = is_bank_own_account(working_set, payment.account)
     for asset, attempt in build_attempts(payment, digest).items():
-        change = plan_payment_block(state, asset, attempt, working_set.height, is_pooled=is_pooled)
+        store = RestrictionStore(working_set, payment.account, state, digest, OVERFLOW_REFERENCE)
+        change = plan_payment_block(
+            store.view, asset, attempt, working_set.height, is_pooled=is_pooled, count=store.count
+        )
         if change is not None:
-            state.replace_restriction(*change)
+            store.apply_ledger_block(change, is_pooled)
     working_set.controls.invalidate()
 
 
@@ -119,6 +133,8 @@ def charge_for_restrictions(working_set: WorkingSet, account_id: bytes, changes:
     if working_set.level.guards_pending:
         count = len(working_set.controls.get_account_state(account_id).restrictions)
         working_set.meter.work += changes * (1 + count // RESTRICTIONS_PER_UNIT)
+    if working_set.level.separates_blocks:
+        working_set.meter.work += changes * WORK_SEPARATE_BLOCK
 
 
 def allow_attester_block(
@@ -150,6 +166,22 @@ def _compute_free_minor(working_set: WorkingSet, account_id: bytes, asset: str) 
     account = require_present(working_set.accounts[account_id], "a blocked account is missing")
     profile = working_set.controls.get_or_create_profile(account_id, asset)
     return account.balance(asset) - profile.blocked_minor
+
+
+def may_block_any_reference(working_set: WorkingSet, block: Restrict) -> bool:
+    """Return whether the attester needs no permission for a block on its bank's own account."""
+    if not working_set.level.blocks_any_reference or not block.asset:
+        return False
+    return working_set.controls.get_or_create_profile(block.holder, block.asset).rules.screens
+
+
+def is_increase_funded(
+    working_set: WorkingSet, account_id: bytes, change: RestrictionChange
+) -> bool:
+    """Return whether the account's free funds cover what a change adds to a blocked amount."""
+    if change.increase_minor <= 0:
+        return True
+    return change.increase_minor <= _compute_free_minor(working_set, account_id, change.after.asset)
 
 
 def use_attester_block(working_set: WorkingSet, block: Restrict) -> RejectReason | None:

@@ -35,6 +35,7 @@ from tallystick.contracts.pauses import is_paused
 from tallystick.contracts.queues.interbank import find_pending_stop_reason
 from tallystick.contracts.restrictions import may_recall
 from tallystick.contracts.reviewers import approve_release, can_review
+from tallystick.contracts.roles import may_reserve
 from tallystick.contracts.signing_limits import is_authorized
 from tallystick.contracts.state import (
     Account,
@@ -91,7 +92,7 @@ def hold_payment(working_set: WorkingSet, payment: Payment, debtor: Account) -> 
     payer_id = payment.account
     asset_code = payment.asset
     amount_minor = payment.amount_minor
-    if not working_set.may_reserve(payer_id, debtor):
+    if not may_reserve(working_set, payer_id, debtor):
         return rejected_decision(RejectReason.TOO_MANY_WAITING)
     working_set.add_balance(payer_id, asset_code, -amount_minor)
     debtor.began += 1

@@ -25,6 +25,7 @@ from tallystick.contracts.clearance import (
 from tallystick.contracts.deadlines import is_past_settle_by
 from tallystick.contracts.outcomes import Decision, interim_decision, rejected_decision
 from tallystick.contracts.queues import admission, interbank
+from tallystick.contracts.roles import may_reserve
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.aml_findings import FINDINGS_MAX
 from tallystick.network.proofs.pending_records import PendingState
@@ -171,7 +172,7 @@ def _reserve_funds(
     state: PendingState,
 ) -> Decision:
     """Store an instruction as pending in `state`, and count it unless it is held for review."""
-    if not working_set.may_reserve(instruction.account, debtor):
+    if not may_reserve(working_set, instruction.account, debtor):
         return rejected_decision(RejectReason.TOO_MANY_WAITING)
     if state is not PendingState.REVIEW:
         for asset, attempt in attempts.items():

@@ -7,7 +7,7 @@ They stay enabled in production, where an `InvariantError` halts the node before
 For plain payments they cost less than a microsecond per changed account.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from functools import cache
@@ -15,14 +15,22 @@ from types import MappingProxyType
 
 import msgspec
 
-from tallystick.common.errors import fail_invariant, invariant
+from tallystick.common.errors import fail_invariant, invariant, require_present
 from tallystick.contracts.protocol_levels import Level
 from tallystick.contracts.state import Account, BlockInput, BlockResult, StateReader
 from tallystick.network.proofs.expiry_windows import ENTRY_BYTES
 from tallystick.network.proofs.postings import derive_postings
 from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome, Status
+from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.ids import AccountId
-from tallystick.network.wire.transactions import Attest, Instruction, Payment, Transaction, Transfer
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    Attest,
+    Instruction,
+    Payment,
+    Transaction,
+    Transfer,
+)
 
 _decode = msgspec.msgpack.Decoder().decode
 """An untyped decoder, so that the checks do not depend on the contracts' types."""
@@ -148,6 +156,47 @@ def _parse_reserved_funds(key: bytes, record: bytes) -> tuple[bytes, list[tuple[
         return key[12:32], fields[3]
     payment = _decode(fields[4])
     return payment[3], [(payment[8], fields[3])] if fields[0] > 1 else []
+
+
+def check_blocked_totals(state: StateReader, result: BlockResult) -> None:
+    """Check that the totals that stop an account's debits follow its separately stored blocks."""
+    imbalances: dict[bytes, dict[str, int]] = defaultdict(lambda: defaultdict(int))
+    for key, value in result.records.items():
+        if not key.startswith(b"blocked-"):
+            continue
+        record_type, _, name = key.partition(b"/")
+        drift = imbalances[name[:20]]
+        for record, sign in ((state.record(key), -1), (value, 1)):
+            if record is None:
+                continue
+            if record_type == b"blocked-amount":
+                for _, _, _, code, amount, *_ in _decode(record)[1]:
+                    drift["count"] += sign
+                    drift[code] += sign * amount
+            else:
+                _, _, count, amounts = _decode(record)
+                for code, amount in (("count", count), *amounts):
+                    drift[code] -= sign * amount
+    for account_id, drift in imbalances.items():
+        invariant(
+            not any(drift.values()) and _has_totals_in_controls(state, result, account_id),
+            "an account's blocked totals do not match its blocked amounts",
+            drift=drift,
+        )
+
+
+def _has_totals_in_controls(state: StateReader, result: BlockResult, account_id: bytes) -> bool:
+    account = result.accounts.get(account_id) or state.account(account_id)
+    name = account_id + require_present(account, "a blocked account is missing").seed
+    totals, controls = (
+        result.records[key] if key in result.records else state.record(key)
+        for key in (b"blocked-totals/" + name, b"controls/" + name)
+    )
+    amounts = _decode(totals)[3] if totals else []
+    restrictions = _decode(controls)[3] if controls else []
+    return [(code, min(amount, AMOUNT_MINOR_MAX)) for code, amount in amounts] == [
+        (code, amount) for _, _, _, code, amount, _, actor, _ in restrictions if actor == NO_ACCOUNT
+    ]
 
 
 def check_legs_settled_atomically(

@@ -18,6 +18,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import astuple, replace
 
 from tallystick.common.errors import fail_invariant
+from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import Refused
@@ -132,6 +133,16 @@ class Level(Struct, array_like=True, frozen=True):
     """Whether the attester can still block a credit after the account's seed is replaced."""
     denies_late_hits: bool = False
     """Whether a late hit of the network's service denies a held payment and blocks its amount."""
+    separates_blocks: bool = False
+    """Whether a bank's own account stores further blocked amounts in separate records (see
+    `tallystick.contracts.restriction_store`).
+    """
+    blocks_any_reference: bool = False
+    """Whether the attester can block free funds of a screened account without a permission."""
+    raises_pooled_holds: bool = False
+    """Whether a bank's own account can have `bounds.POOLED_WAITING_MAX` held payments."""
+    allows_plain_freeze: bool = False
+    """Whether the attester can freeze a customer under the plain reference, which always fits."""
 
 
 _FIRST_KINDS: Final = (
@@ -315,6 +326,17 @@ _LEVEL_9: Final = replace(
     denies_late_hits=True,
 )
 
+_LEVEL_10: Final = replace(
+    _LEVEL_9,
+    number=10,
+    records=(*_LEVEL_9.records, ("blocked-amount", 1), ("blocked-totals", 1)),
+    golden="9dd506f4968461e4dc3e9792b8654427e96759047e6ad3ea73c3d22a3283a5dc",
+    separates_blocks=True,
+    blocks_any_reference=True,
+    raises_pooled_holds=True,
+    allows_plain_freeze=True,
+)
+
 LEVELS: Final = {
     level.number: level
     for level in (
@@ -358,6 +380,7 @@ LEVELS: Final = {
         _LEVEL_7,
         _LEVEL_8,
         _LEVEL_9,
+        _LEVEL_10,
     )
 }
 """All protocol levels that this release supports, by number."""
@@ -409,3 +432,8 @@ def unsupported_level_message(number: int) -> str:
 def get_record_format(level: Level, record_type: str) -> int:
     """Return the format version in which `level` writes the given record type."""
     return dict(level.records)[record_type]
+
+
+def get_pooled_holds_max(level: Level) -> int:
+    """Return how many held payments a bank's root account or settlement account can have."""
+    return bounds.POOLED_WAITING_MAX if level.raises_pooled_holds else bounds.WAITING_MAX

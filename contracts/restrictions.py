@@ -6,6 +6,9 @@ authority restricts any account, and only it can lift its orders.
 """
 
 from collections.abc import Iterable, Sequence
+from typing import Final
+
+from msgspec.structs import replace
 
 from tallystick.common.errors import require_present
 from tallystick.contracts import outcomes
@@ -13,8 +16,10 @@ from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.profile import STOPS_CREDITS, STOPS_DEBITS, Profile
 from tallystick.contracts.aml.restriction_changes import (
+    OVERFLOW_REFERENCE,
     RestrictionChange,
     covers_seizure,
+    needs_separate_record,
     plan_restriction_changes,
     plan_screening_block,
     plan_seizure_deduction,
@@ -22,10 +27,16 @@ from tallystick.contracts.aml.restriction_changes import (
 from tallystick.contracts.attestations import has_two_approvals
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.bank_status import find_inactive_reason, is_suspended
-from tallystick.contracts.blocked_amounts import charge_for_restrictions, use_attester_block
+from tallystick.contracts.blocked_amounts import (
+    charge_for_restrictions,
+    is_increase_funded,
+    may_block_any_reference,
+    use_attester_block,
+)
 from tallystick.contracts.key_history import get_confirmed_authority_keys
 from tallystick.contracts.key_origins import has_established_keys, is_counted_as_root
 from tallystick.contracts.outcomes import Decision, rejected_decision
+from tallystick.contracts.restriction_store import RestrictionStore
 from tallystick.contracts.reviewers import (
     Signer,
     are_duties_separated,
@@ -54,6 +65,8 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Restrict, Seize
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 
+_FREEZE: Final = int(RestrictionFlag.NO_DEBITS | RestrictionFlag.NO_CREDITS)
+
 
 def apply_restriction(working_set: WorkingSet, transaction: Restrict, sender: Account) -> Decision:
     """Add flags to a restriction or lift them.
@@ -61,7 +74,7 @@ def apply_restriction(working_set: WorkingSet, transaction: Restrict, sender: Ac
     Rejects with the first that applies of NOT_PERMITTED, UNKNOWN_HOLDER, NO_CUSTOMER,
     UNKNOWN_ASSET, NO_RESTRICTION and TOO_MANY_RESTRICTIONS. A relaxation can then get
     BANK_SUSPENDED or SECOND_APPROVAL_NEEDED, and an attester's block on its bank's own account
-    NOT_PERMITTED or INSUFFICIENT_FUNDS.
+    NOT_PERMITTED or INSUFFICIENT_FUNDS. Raising a separately stored block also needs free funds.
     """
     holder = _get_target_if_authorized(working_set, transaction, sender)
     is_refused = isinstance(holder, Decision)
@@ -76,39 +89,110 @@ def apply_restriction(working_set: WorkingSet, transaction: Restrict, sender: Ac
         if not state.customer:
             return rejected_decision(RejectReason.NO_CUSTOMER)
         state = working_set.controls.get_customer_state(holder.participant, state.customer)
-    if is_attester:
-        # An attester may change only the restrictions that it placed itself.
-        entries = state.find_restrictions(by_authority=False, reference=transaction.reference)
-        if any(entry.account != transaction.account for entry in entries):
-            return outcomes.NOT_PERMITTED
+    store = RestrictionStore(working_set, transaction.holder, state, transaction.reference)
+    if _conflicts_with_totals(store, transaction):
+        return outcomes.NOT_PERMITTED
+    changes = plan_restriction_changes(
+        store.view, transaction, working_set.height, per_asset=working_set.level.binding_orders
+    )
+    if is_attester and not _may_attester_change(working_set, transaction, store, changes):
+        return outcomes.NOT_PERMITTED
     if transaction.asset and working_set.assets[transaction.asset] is None:
         return outcomes.UNKNOWN_ASSET
-    changes = plan_restriction_changes(
-        state, transaction, working_set.height, per_asset=working_set.level.binding_orders
-    )
     if not changes:
         return rejected_decision(RejectReason.NO_RESTRICTION)
-    # A bank's plain restriction always fits, so screening hits cannot prevent a freeze.
-    is_plain = transaction.reference == ZERO
-    always_fits = is_plain and not state.find_restrictions(by_authority=False, reference=ZERO)
-    adds_entry = changes[-1].before is None
+    if is_attester:
+        changes = [_keep_owner(change) for change in changes]
+    error = _store_if_allowed(working_set, transaction, sender, store, changes, is_attester)
+    return rejected_decision(error) if error else outcomes.SETTLED
+
+
+def _conflicts_with_totals(store: RestrictionStore, transaction: Restrict) -> bool:
+    """Return whether a bank names a total, or adds a flag to a block that payments never read."""
+    if transaction.by_authority:
+        return False
+    adds_other_flag = transaction.add not in (0, RestrictionFlag.BLOCK_AMOUNT)
+    if adds_other_flag and store.has_separate_block(transaction.reference):
+        return True
+    return store.is_total_reference(transaction.reference)
+
+
+def _store_if_allowed(
+    working_set: WorkingSet,
+    transaction: Restrict,
+    sender: Account,
+    store: RestrictionStore,
+    changes: Sequence[RestrictionChange],
+    is_attester: bool,
+) -> RejectReason | None:
+    """Store an authorized sender's changes, or return why they lack room, funds or an approval."""
+    holder_id, last_change = transaction.holder, changes[-1]
     is_pooled = (
         working_set.level.guards_pending
         and not transaction.whole_customer
-        and is_bank_own_account(working_set, transaction.holder)
+        and is_bank_own_account(working_set, holder_id)
     )
-    has_room = always_fits or state.can_add_restriction(transaction.by_authority, is_pooled)
-    if adds_entry and not has_room:
-        return rejected_decision(RejectReason.TOO_MANY_RESTRICTIONS)
-    if error := _approve_relaxation(working_set, transaction, sender, changes):
-        return rejected_decision(error)
+    adds_separate = needs_separate_record(store.count, is_pooled) and (
+        is_attester
+        or _is_block_of_reviewing_attester(working_set, transaction, sender, last_change)
+    )
+    # A bank's plain restriction always fits, so screening hits cannot prevent a freeze.
+    is_plain = transaction.reference == ZERO
+    always_fits = is_plain and not store.view.find_restrictions(by_authority=False, reference=ZERO)
+    needs_room = last_change.before is None and not (always_fits or adds_separate)
+    if needs_room and not store.can_add_to_record(transaction.by_authority, is_pooled):
+        return RejectReason.TOO_MANY_RESTRICTIONS
     needs_permission = is_attester and is_pooled and transaction.add
-    if needs_permission and (error := use_attester_block(working_set, transaction)):
-        return rejected_decision(error)
+    needs_only_funds = needs_permission and may_block_any_reference(working_set, transaction)
     for change in changes:
-        state.replace_restriction(*change)
-    working_set.controls.invalidate()
-    return outcomes.SETTLED
+        needs_funds = needs_only_funds or store.is_separate(change.before)
+        if needs_funds and not is_increase_funded(working_set, holder_id, change):
+            return RejectReason.INSUFFICIENT_FUNDS
+    error = _approve_relaxation(working_set, transaction, sender, changes)
+    if not error and needs_permission and not needs_only_funds:
+        error = use_attester_block(working_set, transaction)
+    if not error:
+        store.apply(changes, adds_separate)
+    return error
+
+
+def _is_block_of_reviewing_attester(
+    working_set: WorkingSet, transaction: Restrict, sender: Account, change: RestrictionChange
+) -> bool:
+    """Return whether a reviewer is also the attester, and blocks what it could block as such."""
+    return (
+        transaction.add == RestrictionFlag.BLOCK_AMOUNT
+        and _may_attester_restrict(working_set, transaction, sender)
+        and is_increase_funded(working_set, transaction.holder, change)
+    )
+
+
+def _may_attester_change(
+    working_set: WorkingSet,
+    transaction: Restrict,
+    store: RestrictionStore,
+    changes: Sequence[RestrictionChange],
+) -> bool:
+    """Return whether the attester may change what its reference already has.
+
+    It changes only its own restrictions. From level 10, it can also add to the plain one, and raise
+    any block on its bank's own account, so that a reviewer cannot occupy a reference first.
+    """
+    entries = store.view.find_restrictions(by_authority=False, reference=transaction.reference)
+    is_own = all(entry.account == transaction.account for entry in entries)
+    if is_own or transaction.reference == ZERO:
+        return True
+    return (
+        may_block_any_reference(working_set, transaction)
+        and is_bank_own_account(working_set, transaction.holder)
+        and all(change.increase_minor > 0 for change in changes)
+    )
+
+
+def _keep_owner(change: RestrictionChange) -> RestrictionChange:
+    """Return the attester's change without the takeover that would let it lift the restriction."""
+    before, after = change
+    return RestrictionChange(before, replace(after, account=(before or after).account))
 
 
 def _approve_relaxation(
@@ -126,7 +210,7 @@ def _approve_relaxation(
         return RejectReason.BANK_SUSPENDED
     if transaction.reference != ZERO and is_bank_attester(working_set, sender_id, sender):
         # An attester that is also a reviewer would own a restriction after any change to it.
-        is_foreign = any(before and before.account != sender_id for before, _ in changes)
+        is_foreign = any(before and before.account != after.account for before, after in changes)
         needs_two = is_foreign or (needs_two and is_counted_as_root(working_set, sender_id, sender))
     if not needs_two or not are_duties_separated(working_set, sender.participant):
         return None
@@ -139,11 +223,17 @@ def _approve_relaxation(
 def _may_attester_restrict(working_set: WorkingSet, transaction: Restrict, sender: Account) -> bool:
     """Return whether the sender is the attester of the holder's bank, and acts on a hit.
 
-    It must give a reference, and can change only the restrictions that it made. From level 8, it
-    can block an amount on the bank's own accounts, but cannot reach them through a customer.
+    It must give a reference, except that from level 10 it can add a freeze to the plain one. From
+    level 8, it can block an amount on the bank's own accounts, but cannot reach them through a
+    customer.
     """
     holder = working_set.accounts[transaction.holder]
-    if not working_set.level.pauses or transaction.by_authority or transaction.reference == ZERO:
+    if not working_set.level.pauses or transaction.by_authority:
+        return False
+    only_freezes = not transaction.lift and not transaction.add & ~_FREEZE
+    if transaction.reference == ZERO and not (
+        working_set.level.allows_plain_freeze and only_freezes
+    ):
         return False
     if holder is None or holder.participant != sender.participant:
         return False
@@ -182,25 +272,28 @@ def block_screening_hit(
     working_set: WorkingSet, profile: Profile, attempt: Attempt, free_minor: int
 ) -> None:
     """Block the amount of a payment with a screening hit; see `plan_screening_block`."""
+    store = RestrictionStore(
+        working_set, profile.name, profile.own, attempt.digest, OVERFLOW_REFERENCE
+    )
+    is_pooled = is_bank_own_account(working_set, profile.name)
     change = plan_screening_block(
-        profile.own,
+        store.view,
         profile.asset,
         attempt,
         free_minor,
         working_set.height,
-        is_pooled=is_bank_own_account(working_set, profile.name),
+        is_pooled=is_pooled,
         per_asset=working_set.level.binding_orders,
         overflows=working_set.level.guards_pending,
         only_funded=working_set.level.blocks_only_funded,
+        count=store.count,
     )
     charge_for_restrictions(working_set, profile.name)
     if change is None:
         return
-    old_restriction, new_restriction = change
-    if new_restriction.flags & STOPS_DEBITS and is_suspended(working_set, profile.bank):
+    if change.after.flags & STOPS_DEBITS and is_suspended(working_set, profile.bank):
         return  # the suspension already stops new payments, so this would only stop captures
-    profile.own.replace_restriction(old_restriction, new_restriction)
-    working_set.controls.invalidate()
+    store.apply_ledger_block(change, is_pooled)
 
 
 def may_recall(
@@ -266,8 +359,11 @@ def _execute_seizure(working_set: WorkingSet, seizure: Seize, holder: Account) -
     charge_for_restrictions(working_set, seizure.holder)
     profile = working_set.controls.get_or_create_profile(seizure.holder, asset)
     states = filter(None, (profile.own, profile.customer))
-    restricted_state = next((state for state in states if covers_seizure(state, seizure)), None)
-    if restricted_state is None:
+    stores = (
+        RestrictionStore(working_set, seizure.holder, state, seizure.reference) for state in states
+    )
+    store = next((store for store in stores if covers_seizure(store.view, seizure)), None)
+    if store is None:
         return rejected_decision(RejectReason.NO_RESTRICTION)
     remaining_minor = holder.balance(asset) - seizure.amount_minor
     if remaining_minor < 0:
@@ -282,9 +378,8 @@ def _execute_seizure(working_set: WorkingSet, seizure: Seize, holder: Account) -
         if not working_set.controls.admit_seized_funds(credit, digest):
             return rejected_decision(RejectReason.SEIZURE_OVER_LIMIT)
 
-    if (change := plan_seizure_deduction(restricted_state, seizure)) is not None:
-        restricted_state.replace_restriction(*change)
-        working_set.controls.invalidate()
+    if (change := plan_seizure_deduction(store.view, seizure)) is not None:
+        store.apply([change])
     working_set.add_balance(seizure.holder, asset, -seizure.amount_minor)
     # The hourly totals leave this debit out, so statements prove it with these counters.
     holder.began += 1

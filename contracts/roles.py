@@ -27,6 +27,7 @@ from tallystick.network.proofs.governance_records import (
     required_limits_endorser,
     role_key,
 )
+from tallystick.network.wire import bounds
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import NO_ACCOUNT
@@ -86,6 +87,18 @@ def is_bank_own_account(working_set: WorkingSet, holder_id: bytes) -> bool:
     if account.serial == ROOT_SERIAL:
         return True
     return holder_id == get_bank_role_holder(working_set, account.participant, SETTLEMENT_ACCOUNT)
+
+
+def may_reserve(working_set: WorkingSet, payer_id: bytes, payer: Account) -> bool:
+    """Return whether one more of the account's payments can be held or reserve funds.
+
+    Queued payments do not count, or a full queue would prevent the deal that funds it.
+    """
+    level, pending_count = working_set.level, payer.began - payer.ended
+    excess = pending_count - bounds.WAITING_MAX
+    if excess >= 0 and level.raises_pooled_holds and is_bank_own_account(working_set, payer_id):
+        excess = pending_count - bounds.POOLED_WAITING_MAX
+    return excess < 0 or (level.queues and excess < working_set.queues.count_queued(payer_id))
 
 
 def is_governor(working_set: WorkingSet, account: bytes) -> bool:

@@ -13,6 +13,7 @@ from tallystick.contracts import outcomes
 from tallystick.contracts.authorization import may_replace_keys
 from tallystick.contracts.blocked_amounts import keep_blockable_payments
 from tallystick.contracts.outcomes import Decision
+from tallystick.contracts.restriction_store import move_blocked_totals
 from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.pending_records import (
     APPROVAL_SEEDS_RECORD,
@@ -45,6 +46,7 @@ def replace_seed(working_set: WorkingSet, transaction: ReplaceSeed, sender: Acco
     working_set.controls.move_controls_to_new_seed(account_id, new_seed)
     _move_approval_seeds(working_set, account_id, holder, new_seed)
     keep_blockable_payments(working_set, account_id, holder.seed, new_seed)
+    move_blocked_totals(working_set, account_id, holder.seed, new_seed)
     holder.seed = new_seed
     working_set.changed_accounts[account_id] = holder
     return outcomes.SETTLED

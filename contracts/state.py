@@ -592,14 +592,6 @@ class WorkingSet:
         if self.level.controls:
             self.controls.add_holdings(account_id, asset, change_minor)
 
-    def may_reserve(self, account_id: bytes, account: Account) -> bool:
-        """Return whether one more of the account's payments can be held or reserve funds.
-
-        Queued payments do not count, or a full queue would prevent the deal that funds it.
-        """
-        excess = account.began - account.ended - bounds.WAITING_MAX
-        return excess < 0 or (self.level.queues and excess < self.queues.count_queued(account_id))
-
     def may_predate(self, transaction: Transaction, time_ms: int) -> bool:
         """Return whether a transaction could have been ordered at an earlier block time.
 

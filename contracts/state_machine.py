@@ -46,6 +46,7 @@ from tallystick.contracts.holds import decide_held_payment, expire_entries, is_s
 from tallystick.contracts.incoming_log import update_incoming_log_head
 from tallystick.contracts.instructions import execute_instruction
 from tallystick.contracts.invariants import (
+    check_blocked_totals,
     check_legs_settled_atomically,
     check_pending_outcomes,
     check_processed_exactly_once,
@@ -256,7 +257,7 @@ def _find_ordering_error(
 
 def _create_working_set(state: StateReader, block: BlockInput) -> WorkingSet:
     working_set = WorkingSet(state, block, get_assessment)
-    if working_set.level.guards_pending:
+    if working_set.level.guards_pending and not working_set.level.blocks_any_reference:
         working_set.controls.on_screened_credit = partial(allow_attester_block, working_set)
     return working_set
 
@@ -367,6 +368,8 @@ def _check_result(
     check_processed_exactly_once(result, len(block.transactions))
     if level.controls:
         check_reserved_totals(state, result)
+    if level.separates_blocks:
+        check_blocked_totals(state, result)
     if level.instructions:
         check_legs_settled_atomically(state, block, result)
     if level.queues:

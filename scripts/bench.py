@@ -17,6 +17,7 @@ BENCHES = {
     "cache": ("cache:main", "the books service's cache, and one bank's heavy use of it"),
     "kinds": ("payment_kinds:main", "a validator's cost per payment by kind and protocol level"),
     "controls": ("ledger_cost:run_controls", "what limits and authorizations add to a payment"),
+    "pooled": ("pooled_account:main", "what many blocks and holds on a settlement account cost"),
     "budget": ("block_budget:main", "the most expensive block of each transaction type"),
     "queues": ("ledger_cost:run_queues", "what empty and full queues add to other payments"),
     "netting": ("netting:main", "the value that netting settles, as a share of the optimum"),

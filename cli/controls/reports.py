@@ -102,6 +102,8 @@ def _build_restriction_document(
         description += f" after a screening hit on a payment to {restriction.creditor.hex()}"
     target = "customer" if on_customer else "account"
     grounds = format_grounds(restriction.by_authority, restriction.reference)
+    if restriction.is_total:
+        grounds = "the total of further blocked payments; `controls history --json` lists them"
     description += f", on the {target}, as of block {restriction.height} ({grounds})"
     flags = RestrictionFlag.__members__.items()
     return {
@@ -109,6 +111,7 @@ def _build_restriction_document(
         "whole_customer": on_customer,
         "by_authority": restriction.by_authority,
         "reference": restriction.reference.hex(),
+        "is_total": restriction.is_total,
         "amount": amount,
         "asset": restriction.asset or None,
         "description": description,

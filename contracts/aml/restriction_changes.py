@@ -5,6 +5,9 @@ the same functions to derive the restrictions in force from certified blocks.
 
 With `per_asset` (from level 7), one reference can block an amount in each asset. Without it, a
 reference has a single restriction.
+
+With `count` (from level 10), `state` may lack blocks under other references. `count` is then the
+number of all the bank's restrictions on the account.
 """
 
 from collections.abc import Sequence
@@ -16,6 +19,7 @@ from tallystick.contracts.aml.control_state import ControlState
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.profile import STOPS_DEBITS
 from tallystick.network.proofs.control_records import Restriction
+from tallystick.network.wire import bounds
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.digest import ZERO, Tag
 from tallystick.network.wire.transactions import Restrict, Seize
@@ -39,6 +43,11 @@ class RestrictionChange(NamedTuple):
         """Whether the change lifts a flag or lowers a blocked amount."""
         before, after = self.before or _UNRESTRICTED, self.after
         return bool(before.flags & ~after.flags) or after.amount_minor < before.amount_minor
+
+    @property
+    def increase_minor(self) -> int:
+        """What the change adds to a blocked amount. It is negative if the change frees money."""
+        return self.after.amount_minor - (self.before or _UNRESTRICTED).amount_minor
 
 
 def plan_restriction_changes(
@@ -79,6 +88,19 @@ def _find_main_restriction(entries: Sequence[Restriction]) -> Restriction | None
     return max(entries, key=lambda entry: entry.flags & ~_BLOCK, default=None)
 
 
+def needs_separate_record(count: int | None, is_pooled: bool) -> bool:
+    """Return whether a new block of the attester or the ledger gets a record of its own."""
+    if count is None or not is_pooled:
+        return False
+    return bounds.RESTRICTIONS_MAX <= count < bounds.POOLED_BLOCKS_MAX
+
+
+def _has_room_for_block(state: ControlState, count: int | None, is_pooled: bool) -> bool:
+    if count is None:
+        return state.can_add_restriction(by_authority=False, is_pooled=is_pooled)
+    return count < (bounds.POOLED_BLOCKS_MAX if is_pooled else bounds.RESTRICTIONS_MAX)
+
+
 def plan_screening_block(
     state: ControlState,
     asset: str,
@@ -90,6 +112,7 @@ def plan_screening_block(
     per_asset: bool,
     overflows: bool = False,
     only_funded: bool = False,
+    count: int | None = None,
 ) -> RestrictionChange | None:
     """Return the change that blocks a payment's amount, as far as `free_minor` covers it, or None
     if nothing changes.
@@ -105,7 +128,7 @@ def plan_screening_block(
         return None
     if is_pooled and overflows:
         covered = replace(attempt, amount_minor=min(attempt.amount_minor, free_minor))
-        return plan_payment_block(state, asset, covered, height, is_pooled=True)
+        return plan_payment_block(state, asset, covered, height, is_pooled=True, count=count)
     block_key = attempt.counterparty, asset
     candidates = () if is_pooled else state.restrictions
     matches = (entry for entry in candidates if (entry.creditor, entry.asset) == block_key)
@@ -118,7 +141,7 @@ def plan_screening_block(
     is_reference_used = any(entry.asset == asset or not per_asset for entry in entries)
     if old_entry is not None:
         new_entry = replace(old_entry, amount_minor=amount_minor)
-    elif state.can_add_restriction(by_authority=False) and not is_reference_used:
+    elif _has_room_for_block(state, count, is_pooled=False) and not is_reference_used:
         new_entry = Restriction(
             False, attempt.digest, _BLOCK, asset, amount_minor, 0, b"", attempt.counterparty
         )
@@ -135,13 +158,22 @@ def plan_screening_block(
 
 
 def plan_payment_block(
-    state: ControlState, asset: str, attempt: Attempt, height: int, *, is_pooled: bool
+    state: ControlState,
+    asset: str,
+    attempt: Attempt,
+    height: int,
+    *,
+    is_pooled: bool,
+    count: int | None = None,
 ) -> RestrictionChange | None:
     """Return the change that blocks one payment's amount under its digest, unless it is blocked.
 
     From level 8, this serves paused payments that end, and hits on a bank's own account. An amount
     that finds no room is added to the asset's overflow block. The ledger takes over a block that an
     account placed under the same reference, so that an attester can no longer lift it.
+
+    A separate record names no payee. Otherwise later attempts would have to find and share it once
+    the account is no longer the settlement account.
     """
 
     def find_block(reference: bytes) -> Restriction | None:
@@ -150,7 +182,7 @@ def plan_payment_block(
 
     reference, payee, amount_minor = attempt.digest, attempt.counterparty, attempt.amount_minor
     old_entry = find_block(reference)
-    if old_entry is None and not state.can_add_restriction(False, is_pooled):
+    if old_entry is None and not _has_room_for_block(state, count, is_pooled):
         reference, payee = OVERFLOW_REFERENCE, b""
         if (old_entry := find_block(reference)) is not None:
             amount_minor = min(amount_minor + old_entry.amount_minor, AMOUNT_MINOR_MAX)
@@ -158,6 +190,10 @@ def plan_payment_block(
         amount_minor = max(amount_minor, old_entry.amount_minor)
     elif amount_minor <= (0 if old_entry is None else old_entry.amount_minor):
         return None
+    if old_entry is None and needs_separate_record(count, is_pooled):
+        payee = b""
+    elif old_entry is not None and count is not None:
+        payee = old_entry.creditor
     flags = _BLOCK if old_entry is None else old_entry.flags
     new_entry = Restriction(False, reference, flags, asset, amount_minor, height, b"", payee)
     return RestrictionChange(old_entry, new_entry)

@@ -46,7 +46,7 @@ function kind(kindNumber, name, fields) {
 }
 
 /** The newest protocol level that this release understands. Clients state it in each request. */
-export const CLIENT_LEVEL = 9;
+export const CLIENT_LEVEL = 10;
 
 export const TRANSACTION_SCHEMAS = {
   OPEN_ACCOUNT: kind(1, "OpenAccount", {

@@ -40,6 +40,9 @@ ROLE_PREFIX: Final = b"role/"
 GOVERNANCE_PREFIXES: Final = (RULES_KEY, BANKS_KEY, RECOVERY_PREFIX, ROLE_PREFIX)
 """The records that the books service otherwise derives by replaying signed changes."""
 
+ACCOUNT_PREFIXES: Final = (controls.CONTROLS, controls.BLOCKED_AMOUNT)
+"""The records of one account. In a base state, their keys end with its id."""
+
 _PUBLIC_PREFIXES: Final = (*GOVERNANCE_PREFIXES, b"level", CALENDAR, controls.NETWORK_LIMITS)
 _BANK_PREFIXES: Final = (controls.BANK_LIMITS, controls.BANK_ROLE, controls.CUSTOMER, QUEUE)
 _STATEMENT: Final = Layout(">16sQHIQ32s")
@@ -119,6 +122,9 @@ class BaseStateBuilder:
             self._paused_digests.add(name[:32])
         elif key.startswith(controls.CONTROLS):
             self._add_controls(controls.CONTROLS + name[:20], value)
+        elif key.startswith(controls.BLOCKED_AMOUNT):
+            block = controls.BLOCKED_AMOUNT_RECORD.decode_trusted(value).restrictions[0]
+            self._records[controls.BLOCKED_AMOUNT + block.reference + name[:20]] = value
         elif self._is_visible_record(key):
             if key.startswith(controls.CUSTOMER):
                 self._add_controls(key, value)
@@ -130,7 +136,7 @@ class BaseStateBuilder:
         records = {
             key: value
             for key, value in sorted(self._records.items())
-            if not key.startswith(controls.CONTROLS) or self._is_own(key[-20:])
+            if not key.startswith(ACCOUNT_PREFIXES) or self._is_own(key[-20:])
         }
         assets = tuple(asset for _, asset in sorted(self._assets.items()))
         accounts, serial_ends = sorted(self._accounts.items()), sorted(self._serial_ends.items())
@@ -148,10 +154,9 @@ class BaseStateBuilder:
 
     def _add_controls(self, key: bytes, value: bytes) -> None:
         record = controls.CONTROLS_RECORD.decode_trusted(value)
-        if record.customer or record.restrictions or record.limits:
-            reduced = controls.ControlsRecord(
-                1, record.customer, (), record.restrictions, record.limits
-            )
+        restrictions = tuple(entry for entry in record.restrictions if not entry.is_total)
+        if record.customer or restrictions or record.limits:
+            reduced = controls.ControlsRecord(1, record.customer, (), restrictions, record.limits)
             self._records[key] = controls.CONTROLS_RECORD.encode(reduced)
 
     def _is_visible_record(self, key: bytes) -> bool:

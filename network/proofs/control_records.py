@@ -16,7 +16,14 @@ from tallystick.network.proofs.governance_records import Account, Id
 from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import ZERO, Tag
-from tallystick.network.wire.transactions import AssetCode, Bytes20, Bytes32, Height, TimeMs
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    AssetCode,
+    Bytes20,
+    Bytes32,
+    Height,
+    TimeMs,
+)
 from tallystick.network.wire.transactions.controls import (
     LimitRows,
     OptionalAsset,
@@ -29,15 +36,21 @@ CUSTOMER: Final = b"customer/"
 NETWORK_LIMITS: Final = b"limits/"
 BANK_LIMITS: Final = b"bank-limits/"
 BANK_ROLE: Final = b"bank-role/"
+BLOCKED_TOTALS: Final = b"blocked-totals/"
+"""+ an account and its seed → `BlockedTotals`."""
+BLOCKED_AMOUNT: Final = b"blocked-amount/"
+"""+ an account and the salted hash of a reference → `BlockedAmountRecord`."""
 CONTROLS_FROM_KEY: Final = b"controls-from"
 """The key of the record that holds the height of the first block at level 4."""
 
+_BLOCK_KEY: Final = Tag(b"tallystick/blocked-amount")
 _SET: Final = Tag(b"tallystick/limit-set")
-_RESTRICTIONS_MAX: Final = (
+RECORD_RESTRICTIONS_MAX: Final = (
     bounds.RESTRICTIONS_MAX + bounds.POOLED_RESTRICTIONS_MAX + 1 + bounds.ASSETS_MAX + 1
 )
-"""The authority's and the bank's shares, the bank's plain restriction, an overflow block per asset,
-and a flag that a reviewer has added under the overflow blocks' reference.
+"""The authority's and the bank's shares, the bank's plain restriction, an overflow block or a
+total per asset, and a flag that a reviewer has added under the overflow blocks' reference. Released
+clients decode no more.
 """
 
 
@@ -78,6 +91,31 @@ class Restriction(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tr
     """The account that last changed the restriction. Empty if a screening hit created it."""
     creditor: Account = b""
     """For a screening hit, the payee of the rejected payment."""
+
+    @property
+    def is_total(self) -> bool:
+        """Whether this adds up an asset's separately stored blocks. It cannot be lifted itself."""
+        return self.account == NO_ACCOUNT
+
+
+class BlockedAmountRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """From level 10, the blocks under one reference that are not in the controls record."""
+
+    format: Literal[1]
+    restrictions: Annotated[
+        tuple[Restriction, ...], Meta(min_length=1, max_length=bounds.ASSETS_MAX)
+    ]
+
+
+class BlockedTotals(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The number and the sums of an account's separately stored blocks, while it has any."""
+
+    format: Literal[1]
+    salt: Bytes32
+    """Hides their keys, or a payer could detect that its payment is blocked."""
+    count: Quantity
+    amounts: Annotated[tuple[tuple[AssetCode, int], ...], Meta(max_length=bounds.ASSETS_MAX)]
+    """Sorted by asset. With an overflow block, a sum can be twice the largest `Quantity`."""
 
 
 class Flow(IntEnum):
@@ -154,7 +192,7 @@ class ControlsRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
     """For an account, the pseudonym of its customer, if it has one."""
     members: Annotated[tuple[Bytes20, ...], Meta(max_length=bounds.CUSTOMER_ACCOUNTS_MAX)] = ()
     """For a customer, its accounts in the order of linking."""
-    restrictions: Annotated[tuple[Restriction, ...], Meta(max_length=_RESTRICTIONS_MAX)] = ()
+    restrictions: Annotated[tuple[Restriction, ...], Meta(max_length=RECORD_RESTRICTIONS_MAX)] = ()
     limits: Annotated[
         tuple[tuple[AssetCode, StoredLimitSet], ...], Meta(max_length=bounds.ASSETS_MAX)
     ] = ()
@@ -187,12 +225,23 @@ class ControlsFrom(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
 
 POLICY_RECORD: Final = Codec(PolicyRecord, bytes_max=2_048)
 CONTROLS_RECORD: Final = Codec(ControlsRecord, bytes_max=bounds.STATE_ROW_BYTES_MAX // 4)
+BLOCKED_AMOUNT_RECORD: Final = Codec(BlockedAmountRecord, bytes_max=16_384)
+BLOCKED_TOTALS_RECORD: Final = Codec(BlockedTotals, bytes_max=2_048)
 CONTROLS_FROM: Final = Codec(ControlsFrom, bytes_max=16)
 
 
 def controls_key(account: bytes, seed: bytes) -> bytes:
     """Return the state key of an account's controls, given the account's id and seed."""
     return CONTROLS + account + seed
+
+
+def blocked_amount_key(account: bytes, salt: bytes, reference: bytes) -> bytes:
+    return BLOCKED_AMOUNT + account + _BLOCK_KEY.hash(salt + reference)
+
+
+def parse_blocked_account(key: bytes) -> bytes:
+    """Return the account in the key of a `BlockedAmountRecord`."""
+    return key.removeprefix(BLOCKED_AMOUNT)[:20]
 
 
 def customer_key(bank: int, customer: bytes) -> bytes:

@@ -40,6 +40,9 @@ WAITING_MAX = 1_000
 Queued payments do not count.
 """
 
+POOLED_WAITING_MAX = 100_000
+"""From level 10, the same for a bank's root account or settlement account."""
+
 LEGS_MAX = 16
 """The maximum number of amounts (legs) that one transaction moves atomically."""
 
@@ -102,6 +105,11 @@ RESTRICTIONS_MAX = 16
 POOLED_RESTRICTIONS_MAX = 512
 """From level 8, the bank's share of restrictions on its root account or settlement account, which
 pay for many customers. They add about 70 kB to the account's controls record.
+"""
+
+POOLED_BLOCKS_MAX = 100_000
+"""From level 10, the number of its bank's restrictions up to which such an account accepts blocks
+from the attester and the ledger. Those beyond `RESTRICTIONS_MAX` get separate records.
 """
 
 FORMER_SETTLEMENT_ACCOUNTS_MAX = 64

@@ -8,7 +8,7 @@ from typing import Final
 
 LEVEL_HEADER: Final = "Tallystick-Level"
 
-CLIENT_LEVEL: Final = 9
+CLIENT_LEVEL: Final = 10
 """The newest protocol level whose transactions, outcomes and reasons this release can read."""
 
 LEVEL_HEADERS: Final = {LEVEL_HEADER: str(CLIENT_LEVEL)}

@@ -208,7 +208,7 @@ class RejectReason(ReasonFields):
         "The payer's keys were replaced while the payment was held, so it is no longer "
         "authorized. The reserved funds were returned to the payer.",
     )
-    TOO_MANY_WAITING = outcome(164, "The account already has the maximum of 1,000 held payments.")
+    TOO_MANY_WAITING = outcome(164, "The account already has its maximum number of held payments.")
     NOBODY_DECIDED = outcome(
         165, "Nobody let the payment go before its deadline; its money is free again."
     )
@@ -259,7 +259,7 @@ class RejectReason(ReasonFields):
         "under.",
     )
     TOO_MANY_RESTRICTIONS = outcome(
-        208, "The account or customer already has the maximum of 16 restrictions from this sender."
+        208, "The account or customer already has its maximum number of restrictions."
     )
     NOT_A_BLOCKED_ACCOUNT = outcome(
         209,

@@ -26,7 +26,8 @@ from localnet.https_hub import Event, HttpsHub
 from localnet.hub_audit import PAYMENT, RETURN, HubRecords, Transfer, audit
 from localnet.hub_messages import Customer, Order
 from localnet.production import OPENING_BALANCE, ProductionNetwork
-from localnet.waiting import TIMEOUT_S
+from localnet.waiting import TIMEOUT_S, wait_until
+from tallystick.network.proofs.control_records import Restriction
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 
 MIX: Final = (
@@ -215,9 +216,22 @@ class HubTraffic:
     def list_blocked_amounts(self, asset: str) -> list[int]:
         """Return what the ledger has blocked on the redundant bank's settlement account."""
         bank = self.network.bank_b
-        with bank.staff["olga"].open_wallet() as wallet:
-            blocks = wallet.controls(bank.settlement_account).restrictions
-        return [block.amount_minor for block in blocks if block.asset == asset]
+
+        def fetch_blocks() -> list[Restriction]:
+            with bank.staff["olga"].open_wallet() as wallet:
+                blocks = wallet.controls(bank.settlement_account).restrictions
+            return [block for block in blocks if block.asset == asset]
+
+        def fetch_itemized_amounts() -> list[int] | None:
+            amounts = bank.fetch_blocked_amounts(asset)
+            is_complete = sum(amounts) == sum(block.amount_minor for block in fetch_blocks())
+            return amounts if is_complete else None
+
+        blocks = fetch_blocks()
+        if not any(block.is_total for block in blocks):
+            return [block.amount_minor for block in blocks]
+        message = "the books do not explain the ledger's blocked total"
+        return wait_until(fetch_itemized_amounts, message, ignoring=(OSError, ScriptError))
 
     def _request_missing_statuses(self) -> None:
         for orders in list(self.unconfirmed):

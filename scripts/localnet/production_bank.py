@@ -333,6 +333,15 @@ class ProductionBank:
         self.wait_for_books()
         self.run("payees", "add", name, account, f"--iban={iban}", "--additional", "--as=payees")
 
+    def fetch_blocked_amounts(self, asset: str) -> list[int]:
+        """Return each amount that the books show as blocked on the settlement account."""
+        path = f"/v1/restrictions?account={self.settlement_account}&limit=200"
+        pages = [self.staff["olga"].fetch(path)]
+        while cursor := pages[-1].get("next"):
+            pages.append(self.staff["olga"].fetch(f"{path}&before={cursor}"))
+        entries = (entry for page in pages for entry in page["restrictions"])
+        return [int(entry["amount_minor"]) for entry in entries if entry["asset"] == asset]
+
     def wait_for_books(self) -> None:
         """Wait until the books service has indexed every block that the bank's node has now."""
         height = self.party.fetch_status()["height"]

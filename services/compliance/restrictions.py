@@ -5,7 +5,7 @@ the supervisor see its restrictions and links. For any other viewer every result
 or not one exists.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final
@@ -20,9 +20,14 @@ from tallystick.services.database.queries.name_lookup import (
     bank_name,
     load_assets_by_code,
     load_parties_by_account,
+    lookup_account_bank,
     require_readable_account,
 )
 from tallystick.services.database.queries.payee_names import attach_payee_names
+from tallystick.services.database.queries.periods import height_expression
+from tallystick.services.database.queries.restriction_lookup import (
+    reference_condition,
+)
 from tallystick.services.database.queries.versions import (
     ControlQuery,
     fetch_versions_page,
@@ -32,6 +37,7 @@ from tallystick.services.database.queries.versions import (
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.view_models import Asset, Page, Party
 from tallystick.services.database.visibility import ControlDetail, Viewer
+from tallystick.services.sql.batches import batched
 
 _ACCOUNT_BYTES: Final = 20
 
@@ -128,6 +134,29 @@ def list_active_restrictions(
     return _fetch_restriction_page(
         snapshot, viewer, query, [in_force_condition(snapshot, table), table.c.flags != 0]
     )
+
+
+def find_active_restrictions(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, references: Iterable[bytes]
+) -> tuple[IndexedRestriction, ...]:
+    """Return an account's own restrictions with these references, most recently changed first."""
+    require_readable_account(snapshot, viewer, account)
+    bank = lookup_account_bank(snapshot, account)
+    if bank is None or not viewer.can_see_controls(ControlDetail.RESTRICTIONS, bank):
+        return ()
+    table, blocks = snapshot.tables.controls.restrictions, snapshot.tables.blocks.c
+    time_ms = select(blocks.time_ms).where(blocks.height == height_expression(table.c.position))
+    query = select(table, time_ms.label("time_ms"))
+    query = query.where(in_force_condition(snapshot, table), table.c.flags != 0)
+    rows = [
+        row
+        for batch in batched(set(references))
+        for row in snapshot.connection.execute(
+            query.where(reference_condition(table, bank, account, batch))
+        )
+    ]
+    rows.sort(key=lambda row: (-row.position, row.step))
+    return _build_restrictions(snapshot, viewer, rows)
 
 
 def list_restriction_history(

@@ -7,7 +7,8 @@ that (`contracts.pause_control`), so the attester's key can lift no other hold.
 import math
 from collections.abc import Callable, Sequence
 from functools import lru_cache
-from typing import Any, Final
+from itertools import islice
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 from sqlalchemy import Select, Table, exists, select
@@ -52,6 +53,16 @@ LOOKBACK_BLOCKS: Final = 1_000
 """How far before a payment its assessment is sought. The ledger rejects a second one anyway."""
 
 
+class _Batch(NamedTuple):
+    bank: int
+    digests: Sequence[bytes]
+    position: int
+    """Where the next batch continues."""
+
+
+_NO_BATCH: Final = _Batch(0, (), -1)
+
+
 class LateResults:
     """Attests the held payments of the attester's bank that have no assessment."""
 
@@ -66,8 +77,10 @@ class LateResults:
     ) -> None:
         self._screener, self._handler, self._monitor = screener, handler, monitor
         self._account, self._submit, self._clock_ms = account, submit, clock_ms
-        self._due_ms: dict[bytes, float] = {}
-        """When each held payment is due, by digest, oldest first. Infinity once it is assessed."""
+        self._position = -1
+        """Every held payment up to this position is assessed, or is in `_retry_ms`."""
+        self._retry_ms: dict[bytes, int] = {}
+        """When each payment without a clear result is due again, by digest, earliest first."""
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -84,11 +97,24 @@ class LateResults:
     async def run_round(self) -> bool:
         """Handle a batch of payments, and return whether there was one."""
         books, now_ms = self._screener.books, self._clock_ms()
-        bank, held_digests = await books.run_query(self._list_held_payments)
-        self._due_ms = {digest: self._due_ms.get(digest, 0) for digest in held_digests}
-        digests = [digest for digest in held_digests if self._due_ms[digest] <= now_ms][:BATCH_SIZE]
+        earliest = islice(self._retry_ms.items(), BATCH_SIZE // 2)
+        due_digests = [digest for digest, due_ms in earliest if due_ms <= now_ms]
+        bank, digests, position = await books.run_query(self._read_next_batch, due_digests)
+        unclear_digests, reasons = await self._assess_payments(bank, digests, now_ms)
+        self._position = position
+        for digest in (*due_digests, *digests):
+            self._retry_ms.pop(digest, None)
+        self._retry_ms |= dict.fromkeys(unclear_digests, now_ms + RETRY_MS)
+        require_accepted(reasons, harmless=(RejectReason.ID_TAKEN,))
+        return bool(digests or due_digests)
+
+    async def _assess_payments(
+        self, bank: int, digests: Sequence[bytes], now_ms: int
+    ) -> tuple[list[bytes], list[RejectReason | None]]:
+        """Attest the clear payments. Return the others' digests, and the attestations' reasons."""
         if not digests:
-            return False
+            return [], []
+        books = self._screener.books
         unassessed, with_hits = await books.run_query(self._select_unassessed, bank, digests)
         payments = [payment for payment in unassessed if payment.digest not in with_hits]
         ids = [payment.id for payment in payments]
@@ -104,25 +130,34 @@ class LateResults:
         findings = await books.run_query(self._read_recorded_findings, bank, payments)
         drafts = await self._handler.assess_held_payments(payments, results, findings, now_ms)
         reasons = await self._submit([replace(draft, witnesses=()) for draft in drafts])
-        self._due_ms |= dict.fromkeys(digests, math.inf)
-        for payment in set(unassessed).difference(payments):
-            self._due_ms[payment.digest] = now_ms + RETRY_MS
-        require_accepted(reasons, harmless=(RejectReason.ID_TAKEN,))
-        return True
+        return [payment.digest for payment in set(unassessed).difference(payments)], reasons
 
-    def _list_held_payments(self, snapshot: ReadSnapshot) -> tuple[int, Sequence[bytes]]:
-        """Return the attester's bank, and its held payments that the stream has recorded."""
+    def _read_next_batch(self, snapshot: ReadSnapshot, due_digests: Sequence[bytes]) -> _Batch:
+        """Return the due and the next new held payments, as far as the stream has recorded them."""
         connection, waits = snapshot.connection, snapshot.tables.waits.c
         if not connection.scalar(_select_has_pending(snapshot.tables.waits)):
-            return 0, []
+            return _NO_BATCH
         since = find_upgrade_position(connection, snapshot.tables, lambda row: row.guards_pending)
         bank = None if since is None else lookup_account_bank(snapshot, self._account)
-        if bank is None or find_role_holder(snapshot, bank, ATTESTER) != self._account:
-            return 0, []
-        query = select_pending_legs(snapshot.tables, bank).with_only_columns(waits.digest)
+        if (
+            since is None
+            or bank is None
+            or find_role_holder(snapshot, bank, ATTESTER) != self._account
+        ):
+            return _NO_BATCH
+        query = select_pending_legs(snapshot.tables, bank).with_only_columns(
+            waits.digest, waits.position
+        )
         query = query.where(waits.leg == 0, waits.state == int(PendingState.REVIEW))
-        query = query.where(waits.position.between(since, read_recorded_position(connection)))
-        return bank, connection.scalars(query.order_by(waits.position)).all()
+        recorded = read_recorded_position(connection)
+        due_rows = connection.execute(query.where(waits.digest.in_(due_digests)))
+        digests = [row.digest for row in due_rows if row.position <= recorded]
+        query = query.where(waits.position.between(max(since, self._position + 1), recorded))
+        rows = connection.execute(
+            query.order_by(waits.position).limit(BATCH_SIZE - len(digests))
+        ).all()
+        position = rows[-1].position if rows else min(self._position, recorded)
+        return _Batch(bank, digests + [row.digest for row in rows], position)
 
     def _select_unassessed(
         self, snapshot: ReadSnapshot, bank: int, digests: Sequence[bytes]
@@ -139,7 +174,7 @@ class LateResults:
         )
         attested = set(snapshot.connection.scalars(query))
         payments = [payment for payment in payments if id_suffix(payment.digest) not in attested]
-        hits = find_pending_hits(snapshot, bank) if payments else {}
+        hits = find_pending_hits(snapshot, bank, [payment.digest for payment in payments])
         return payments, {digest for digest in hits if set(hits[digest].values()) != {"cleared"}}
 
     def _read_recorded_findings(

@@ -23,12 +23,13 @@ from localnet.network import BOOKS
 from localnet.production_bank import START_S_MAX, ProductionBank
 from localnet.production_instances import LEASES
 from localnet.releases import find_release_unavailable_reason, unpack_previous_release
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.deploy.sandbox.founding import format_toml
 from tests.fork_server import ForkServer
 
 pytestmark = [pytest.mark.allow_lag, pytest.mark.real_timeouts]
 
-COMMIT, VERSION, OLD_LEVEL, NEW_LEVEL = "38c6d2d", "0.4.0", 8, 9
+COMMIT, VERSION, OLD_LEVEL, NEW_LEVEL = "38c6d2d", "0.4.0", 8, NEWEST
 NEW_SETTINGS = ("four_eyes", "payers", "treasurers", "readers", "instant", "safe_refunds")
 NEW_FEATURES = "four_eyes = true\ninstant = true\n"
 

@@ -1,10 +1,12 @@
 """Causes sanctions hits at a production bank, and finds its cases."""
 
+import tomllib
 from types import SimpleNamespace
 
 from localnet.payment_hub import Status
 from localnet.production_bank import ProductionBank
 from localnet.waiting import wait_until
+from tallystick import BlockingWallet, LocalSigner
 
 
 def read_blocked_minor(bank: ProductionBank) -> int:
@@ -57,3 +59,12 @@ def wait_for_case(bank: ProductionBank, name: str) -> dict:
 
 def decide(bank: ProductionBank, officer: str, command: str, hit) -> str:
     return bank.staff[officer].run("hits", command, str(hit.case), hit.id, "--reason", "Checked")
+
+
+def open_attester_wallet(bank):
+    folder, config = bank.fraud_config.parent, tomllib.loads(bank.fraud_config.read_text())
+    password, token = (
+        (folder / config[key]).read_text().strip() for key in ("password_file", "token")
+    )
+    signer = LocalSigner.from_keystore(folder / config["keystore"], password)
+    return BlockingWallet.connect(bank.folder, signer, config["account"], token)

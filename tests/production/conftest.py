@@ -55,7 +55,11 @@ def pytest_collection_modifyitems(
     ]
     own_items = sorted(
         (items[index] for index in positions),
-        key=lambda item: (FORMS.index(get_form(item)), "harness" in item.fixturenames),
+        key=lambda item: (
+            FORMS.index(get_form(item)),
+            item.path.name == "test_volume.py",
+            "harness" in item.fixturenames,
+        ),
     )
     for index, item in zip(positions, own_items, strict=True):
         item.add_marker(pytest.mark.timeout(TEST_TIMEOUT_S))

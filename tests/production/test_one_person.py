@@ -1,18 +1,17 @@
 """No one member of staff moves or frees the bank's money, while the root keys are offline."""
 
 import secrets
-import tomllib
 
 import pytest
 
 from localnet.hub_messages import format_amount
 from localnet.production_approvals import find_approval
 from localnet.waiting import wait_until
-from tallystick import BlockingWallet, LocalSigner
 from tallystick.network.wire.transactions import Attest, Subject
 from tallystick.network.wire.transactions.controls import PauseAction, RestrictionFlag
 from tallystick.wallet.core.tx_builder import build_envelope
 from tallystick.wallet.errors import SecondSignatureRequired
+from tests.production.cases import open_attester_wallet
 
 FIRST = "SECOND_APPROVAL_NEEDED"
 
@@ -64,15 +63,6 @@ def test_two_reviewers_link_to_a_frozen_customer_and_undo_it(production):
     assert count_restrictions() == 0
 
 
-def open_attester_wallet(bank):
-    folder, config = bank.fraud_config.parent, tomllib.loads(bank.fraud_config.read_text())
-    password, token = (
-        (folder / config[key]).read_text().strip() for key in ("password_file", "token")
-    )
-    signer = LocalSigner.from_keystore(folder / config["keystore"], password)
-    return BlockingWallet.connect(bank.folder, signer, config["account"], token)
-
-
 def test_attester_blocks_nothing_for_an_unfunded_payment(production):
     payer, payee = production.banks
     amount = format_amount(payer.fetch_balance_minor("USD") + 10_000_01)
@@ -97,7 +87,7 @@ def test_attester_blocks_nothing_for_an_unfunded_payment(production):
         )
         assert attester.send(attester.sign(ending))
         block = attester.restrict(
-            queued.payer, RestrictionFlag.BLOCK_AMOUNT, amount="1.00", asset="USD", reference=digest
+            queued.payer, RestrictionFlag.BLOCK_AMOUNT, amount=amount, asset="USD", reference=digest
         )
-    assert block.reason.code == "NOT_PERMITTED"
+    assert block.reason.code == "INSUFFICIENT_FUNDS"
     assert payer.hub.wait_for_status(order).code == "RJCT"

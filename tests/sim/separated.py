@@ -1,4 +1,4 @@
-"""Generates the workload of protocol level 9: named keys, and lifts and unlinks by two people."""
+"""Generates the workload from protocol level 9: named keys, two people, and many blocks."""
 
 from functools import partial
 from typing import ClassVar
@@ -6,8 +6,10 @@ from typing import ClassVar
 from msgspec.structs import replace
 
 from tallystick.network.proofs.governance_records import setting_digest
+from tallystick.network.wire.bounds import RESTRICTIONS_MAX
 from tallystick.network.wire.transactions import Appoint, SetLimitSigners, Transaction, TwoAbove
 from tallystick.network.wire.transactions.codec import decode
+from tests.sim.checkers.guards import FREEZE, SCREENED_ASSET
 from tests.sim.crypto import derive_spend_public_key
 from tests.sim.guarded import BLOCK, JOINT_KEYS, GuardedWorkload
 from tests.sim.held_payments import DUAL_APPROVAL_MINOR
@@ -19,7 +21,7 @@ SEPARATED_FROM = 22_000_000
 
 
 class SeparatedWorkload(GuardedWorkload):
-    """Adds the transactions whose rules level 9 changes."""
+    """Adds the transactions whose rules levels 9 and 10 change."""
 
     @classmethod
     def select_levels(cls, plan: Plan) -> tuple[int, int]:
@@ -53,8 +55,38 @@ class SeparatedWorkload(GuardedWorkload):
         lifts = (restrict(sender, lift=BLOCK) for sender in senders)
         return self._in_turn(restrict(root, add=BLOCK, amount_minor=1), *lifts)
 
+    def block_many_amounts(self) -> list[Transaction]:
+        """Let an attester block more amounts than a controls record takes, and lift the last."""
+        if not self._customers():
+            return []
+        delegate = self._customers()[:3][-1]
+        root = self._bank_root_for(delegate)
+        if setup := self._set_up_screening(root, delegate, 0):
+            return setup
+        restrict = partial(self.restrict, self._find_attester(root) or root, root)
+        count = max(2, RESTRICTIONS_MAX + 2 - len(self.read_controls(root).restrictions))
+        *others, last = (
+            restrict(BLOCK, reference=self.rng.randbytes(32), asset=SCREENED_ASSET, amount_minor=2)
+            for _ in range(count)
+        )
+        lift = restrict(lift=BLOCK, reference=last.reference)
+        return [*others, *self._in_turn(last, self.replace_seed(root), lift)]
+
+    def freeze_under_plain_reference(self) -> list[Transaction]:
+        """Let an attester freeze an account and try to lift that, before the root account does."""
+        (holder,) = self._sample_accounts(1)
+        if (attester := self._find_attester(holder)) is None:
+            return []
+        lifts = (
+            self.restrict(sender, holder, lift=FREEZE)
+            for sender in (attester, self._bank_root_for(holder))
+        )
+        return self._in_turn(self.restrict(attester, holder, FREEZE), *lifts)
+
     moves: ClassVar[tuple[tuple[int, Move, int], ...]] = (
         *GuardedWorkload.moves,
         (9, name_limit_signer, 40),
         (9, undo_with_two_people, 200),
+        (10, block_many_amounts, 200),
+        (10, freeze_under_plain_reference, 40),
     )

@@ -1,4 +1,4 @@
-"""Tests that the rules of levels 8 and 9 hold under faults, and that planted bugs show."""
+"""Tests that the rules of levels 8 to 10 hold under faults, and that planted bugs show."""
 
 import pytest
 
@@ -51,10 +51,21 @@ def test_level_8_keeps_every_invariant(engine: Engine, numbers: range, cases: se
     [("pbft", [0]), *(pytest.param(engine, range(12), marks=LONG) for engine in ("pbft", "raft"))],
 )
 def test_level_9_keeps_every_invariant(engine: Engine, numbers: range) -> None:
-    results = [run_seed(SEPARATED_FROM + number, engine=engine) for number in numbers]
+    results = [run_seed(SEPARATED_FROM + number, engine=engine, level=9) for number in numbers]
     assert describe_failures(results, engine) == []
     cases = {case for result in results for case in result.outcomes if case.startswith("Level 9")}
     assert len(cases) >= min(3, len(numbers))
+
+
+@pytest.mark.parametrize(
+    ("engine", "numbers"),
+    [("raft", [4]), *(pytest.param(engine, range(6), marks=LONG) for engine in ("pbft", "raft"))],
+)
+def test_level_10_keeps_every_invariant(engine: Engine, numbers: range) -> None:
+    results = [run_seed(SEPARATED_FROM + number, engine=engine, level=10) for number in numbers]
+    assert describe_failures(results, engine) == []
+    cases = {case for result in results for case in result.outcomes}
+    assert {"Level 10: separate blocks", "Level 10: plain freeze"} <= cases
 
 
 def ignore(*_: object) -> None:
@@ -80,4 +91,4 @@ def test_checker_detects_planted_bug(
     monkeypatch: pytest.MonkeyPatch, planted: tuple[object, str, object], number: int, message: str
 ) -> None:
     monkeypatch.setattr(*planted)
-    assert message in str(run_seed(GUARDED_FROM + number, engine="raft").violation)
+    assert message in str(run_seed(GUARDED_FROM + number, engine="raft", level=9).violation)

@@ -114,6 +114,15 @@ LEVEL_FEATURES: Final[Mapping[int, tuple[str, ...]]] = {
         "a bank with recovered root keys can restrict and rekey its accounts while suspended",
         "upgrade every books service first; apps that support level 8 keep working",
     ),
+    10: (
+        "a bank's own account can have 100,000 blocked amounts and 100,000 held payments",
+        "where a screening rule applies to it, the attester can block any part of its free funds",
+        "the attester's freeze of a customer always fits, whatever reviewers have restricted",
+        (
+            "upgrade every books service, fraud service and gateway first; apps that support "
+            "level 9 keep working"
+        ),
+    ),
 }
 """User-facing descriptions of what each protocol level adds."""
 

@@ -109,6 +109,20 @@ class ControlHistory:
         path = "/v1/restrictions/changes"
         return await self._fetch_pages(path, _Page[RestrictionChange], filters, limit)
 
+    async def fetch_restrictions(
+        self, filters: Mapping[str, object], limit: int
+    ) -> list[RestrictionChange]:
+        """Return the restrictions in force, with each blocked amount instead of any totals.
+
+        Args:
+            filters: Query parameters of the route `/v1/restrictions`.
+            limit: The maximum number of restrictions.
+
+        Returns:
+            The unverified latest change to each restriction, newest first.
+        """
+        return await self._fetch_pages("/v1/restrictions", _Page[RestrictionChange], filters, limit)
+
     async def _fetch_pages(
         self, path: str, page_type: type[_Page[T]], filters: Mapping[str, object], limit: int
     ) -> list[T]:

@@ -4,6 +4,7 @@ from collections.abc import Container, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from tallystick.network.wire.bounds import POOLED_BLOCKS_MAX
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.history.screening_hits import ScreeningHit
 
@@ -36,7 +37,18 @@ class Officers:
 
     async def lift_blocks(self, account: str, asset: str, amounts_minor: Container[int]) -> None:
         """Lift each of an account's blocks that has one of these amounts."""
-        for block in (await self.wallets[0].controls(account)).restrictions:
-            if block.asset == asset and block.amount_minor in amounts_minor:
+        blocks = (await self.wallets[0].controls(account)).restrictions
+        amounts = {
+            block.reference: block.amount_minor
+            for block in blocks
+            if block.asset == asset and not block.is_total
+        }
+        if any(block.is_total for block in blocks):
+            history = self.wallets[0].books.control_history
+            for entry in await history.fetch_restrictions({"account": account}, POOLED_BLOCKS_MAX):
+                if entry.asset == asset:
+                    amounts[bytes.fromhex(entry.reference)] = int(entry.amount_minor)
+        for reference, amount_minor in amounts.items():
+            if amount_minor in amounts_minor:
                 for wallet in self.wallets:
-                    await wallet.lift(account, reference=block.reference)
+                    await wallet.lift(account, reference=reference)

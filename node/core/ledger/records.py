@@ -18,6 +18,8 @@ from tallystick.contracts.second_approvals import OPEN_APPROVALS
 from tallystick.contracts.validator_keys import CLAIMED_KEY, RETIRED_TLS_KEY, RETIRED_VOTE_KEY
 from tallystick.network.proofs.control_records import (
     BANK_LIMITS,
+    BLOCKED_AMOUNT,
+    BLOCKED_TOTALS,
     CONTROLS,
     CUSTOMER,
     NETWORK_LIMITS,
@@ -56,7 +58,7 @@ them for records that do not exist.
 """
 
 _FILTERED_PREFIXES: Final = CONTROLS, PENDING, AWAITED_RESULT
-_COUNTED_PREFIXES: Final = CONTROLS, CUSTOMER, SIGNING_LIMITS_KEY, BLOCKABLE
+_COUNTED_PREFIXES: Final = CONTROLS, CUSTOMER, SIGNING_LIMITS_KEY, BLOCKABLE, BLOCKED_TOTALS
 """Key prefixes of records that payments rewrite, of which the most recent are cached."""
 _PER_ITEM: Final = (
     WAITING,
@@ -76,6 +78,7 @@ _PER_ITEM: Final = (
 )
 _UNCACHED_PREFIXES: Final = (
     *_PER_ITEM,
+    BLOCKED_AMOUNT,
     DUE,
     TIER_KEY,
     LIMIT_SIGNERS_KEY,

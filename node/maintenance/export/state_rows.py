@@ -5,7 +5,7 @@ differs between runs.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from tallystick.common.errors import require_present
@@ -22,13 +22,17 @@ from tallystick.contracts.state import (
 )
 from tallystick.network.proofs.aml_findings import DECISIONS
 from tallystick.network.proofs.control_records import (
+    BLOCKED_AMOUNT,
+    BLOCKED_AMOUNT_RECORD,
     CONTROLS_RECORD,
     POLICY_RECORD,
     ControlsRecord,
+    Restriction,
     StoredLimitSet,
     bank_role_key,
     controls_key,
     customer_key,
+    parse_blocked_account,
     policy_key,
 )
 from tallystick.network.proofs.governance_records import (
@@ -81,11 +85,15 @@ class _StateReader:
         self._asset_codes: list[str] = []
         self._legacy_holds: defaultdict[bytes, Counter[str]] = defaultdict(Counter)
         """The funds of payments that were held before level 4, which controls records omit."""
+        self._block_keys: defaultdict[bytes, list[bytes]] = defaultdict(list)
+        """The keys of each account's separately stored blocks."""
         asset_prefix = asset_key("")
         for stored_key, _ in ledger.store.scan(schema.RECORD):
             key = stored_key.removeprefix(schema.RECORD)
             if key.startswith(asset_prefix):
                 self._asset_codes.append(key.removeprefix(asset_prefix).decode())
+            elif key.startswith(BLOCKED_AMOUNT):
+                self._block_keys[parse_blocked_account(key)].append(key)
             elif key.startswith(WAITING):
                 value = self._require_record(key)
                 record = select_held_payment_codec(value).decode_trusted(value)
@@ -100,6 +108,12 @@ class _StateReader:
     def _read_controls(self, key: bytes) -> ControlsRecord:
         value = self._record(key)
         return _NO_CONTROLS if value is None else CONTROLS_RECORD.decode_trusted(value)
+
+    def _iter_restrictions(self, id_: bytes, controls: ControlsRecord) -> Iterator[Restriction]:
+        """Yield an account's restrictions, with each separate block instead of their totals."""
+        yield from (entry for entry in controls.restrictions if not entry.is_total)
+        for key in sorted(self._block_keys.get(id_, ())):
+            yield from BLOCKED_AMOUNT_RECORD.decode_trusted(self._require_record(key)).restrictions
 
     def iter_asset_rows(self) -> Iterator[Row]:
         for code in self._asset_codes:
@@ -167,12 +181,13 @@ class _StateReader:
                 owner = bank_name, account_hex, code, None
                 yield tables.LIMITS, list(_iter_limit_rows(owner, Source.ACCOUNT, limit_set))
             if controls.restrictions:
-                rows = _iter_restriction_rows(account_hex, bank_name, controls, shared=False)
+                restrictions = self._iter_restrictions(id_, controls)
+                rows = _iter_restriction_rows(account_hex, bank_name, restrictions, shared=False)
                 yield tables.RESTRICTIONS, list(rows)
             if controls.customer:
                 customer_controls = self._read_controls(customer_key(bank, controls.customer))
                 rows = _iter_restriction_rows(
-                    account_hex, bank_name, customer_controls, shared=True
+                    account_hex, bank_name, customer_controls.restrictions, shared=True
                 )
                 yield tables.RESTRICTIONS, list(rows)
 
@@ -200,9 +215,9 @@ def _iter_limit_rows(owner: Row, source: Source, limit_set: StoredLimitSet) -> I
 
 
 def _iter_restriction_rows(
-    account: str, bank: str, record: ControlsRecord, shared: bool
+    account: str, bank: str, restrictions: Iterable[Restriction], shared: bool
 ) -> Iterator[Row]:
-    for restriction in record.restrictions:
+    for restriction in restrictions:
         yield (
             account,
             shared,

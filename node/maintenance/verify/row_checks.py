@@ -34,6 +34,10 @@ from tallystick.network.proofs.business_calendar import CALENDAR, CALENDAR_RECOR
 from tallystick.network.proofs.checkpoints import STORED_CHECKPOINT
 from tallystick.network.proofs.control_records import (
     BANK_LIMITS,
+    BLOCKED_AMOUNT,
+    BLOCKED_AMOUNT_RECORD,
+    BLOCKED_TOTALS,
+    BLOCKED_TOTALS_RECORD,
     CONTROLS,
     CONTROLS_RECORD,
     CUSTOMER,
@@ -92,6 +96,8 @@ _RECORD_CODECS = (
     (DEPARTURE_PREFIX, DEPARTURE),
     (CONTROLS, CONTROLS_RECORD),
     (CUSTOMER, CONTROLS_RECORD),
+    (BLOCKED_AMOUNT, BLOCKED_AMOUNT_RECORD),
+    (BLOCKED_TOTALS, BLOCKED_TOTALS_RECORD),
     (NETWORK_LIMITS, POLICY_RECORD),
     (BANK_LIMITS, POLICY_RECORD),
     (PENDING, PENDING_RECORD),

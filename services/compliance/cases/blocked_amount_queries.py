@@ -5,7 +5,7 @@ interrupted release or seizure is listed until it is done.
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
@@ -13,19 +13,31 @@ from typing import Any, Final, NamedTuple
 from sqlalchemy import select
 
 from tallystick.common.errors import require_present
+from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
 from tallystick.network.proofs.receipts import Cause, Status
+from tallystick.network.wire.digest import ZERO
 from tallystick.services.compliance.cases.views import CaseFile
 from tallystick.services.compliance.holds import load_legs_at
-from tallystick.services.compliance.restrictions import IndexedRestriction, list_active_restrictions
+from tallystick.services.compliance.restrictions import (
+    IndexedRestriction,
+    RestrictionCause,
+    find_active_restrictions,
+    list_active_restrictions,
+)
 from tallystick.services.compliance.screening.hits import HitState, NextStep
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.database.queries.filters import LIMIT_MAX
+from tallystick.services.database.queries.name_lookup import lookup_account_bank
+from tallystick.services.database.queries.restriction_lookup import (
+    reference_condition,
+)
 from tallystick.services.database.queries.versions import ControlQuery
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.database.tables.screening import BLOCKED, HITS
 from tallystick.services.database.view_models import Asset
 from tallystick.services.database.visibility import Viewer
+from tallystick.services.sql.batches import batched
 
 _STEPS: Final[dict[HitState, NextStep]] = {
     "confirmed": "seize",
@@ -72,11 +84,20 @@ def list_blocked_amounts(
     snapshot: ReadSnapshot, viewer: Viewer, account: bytes | None = None
 ) -> list[BlockedAmount]:
     """Return the visible amounts that are still blocked, optionally those of one account."""
+    return build_blocked_amounts(
+        snapshot, viewer, _iter_active_restrictions(snapshot, viewer, account)
+    )
+
+
+def build_blocked_amounts(
+    snapshot: ReadSnapshot, viewer: Viewer, restrictions: Iterable[IndexedRestriction]
+) -> list[BlockedAmount]:
+    """Return the amounts that hits block with these restrictions."""
     amounts = []
-    for restriction in _iter_active_restrictions(snapshot, viewer, account):
+    for restriction in restrictions:
         if restriction.amount_minor and not restriction.by_authority:
             claims = _load_claims(snapshot, viewer, restriction)
-            if claims or restriction.payee is not None:
+            if claims or _is_ledger_block(restriction):
                 amounts.append(_assign_to_hit(restriction, claims))
     # A release frees every asset under the reference, so it waits for all of them.
     undecided_keys = {amount.key for amount in amounts if amount.step != "release"}
@@ -102,10 +123,35 @@ def list_case_blocked_amounts(
     return [
         amount
         for account in case.hit_accounts
-        for amount in list_blocked_amounts(snapshot, viewer, account)
+        for amount in _list_candidate_amounts(snapshot, viewer, account, hit_ids)
         if amount.hit in hit_ids
         and (states.get(amount.restriction.reference.hex()), amount.step) not in lifted_steps
     ]
+
+
+def _list_candidate_amounts(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, hit_ids: Collection[str]
+) -> list[BlockedAmount]:
+    """Return an account's blocked amounts, but on a bank's own only those of the hits' payments."""
+    bank = lookup_account_bank(snapshot, account)
+    if bank is None or account not in list_pooled_accounts(snapshot, bank):
+        return list_blocked_amounts(snapshot, viewer, account)
+    digests: list[bytes] = []
+    for batch in batched(map(bytes.fromhex, hit_ids)):
+        digests += snapshot.connection.scalars(
+            select(BLOCKED.c.digest).where(BLOCKED.c.hit.in_(batch))
+        )
+    return build_blocked_amounts(
+        snapshot, viewer, find_active_restrictions(snapshot, viewer, account, digests)
+    )
+
+
+def _is_ledger_block(restriction: IndexedRestriction) -> bool:
+    """Return whether the ledger has blocked one payment. A separate record names no payee."""
+    if restriction.payee is not None:
+        return True
+    is_shared = restriction.reference in (ZERO, OVERFLOW_REFERENCE)
+    return restriction.cause is RestrictionCause.SCREENING_HIT and not is_shared
 
 
 def _iter_active_restrictions(
@@ -147,22 +193,22 @@ def _load_claims(
     """
     account = restriction.accounts[0]
     asset = require_present(restriction.asset, "no asset")
-    columns = snapshot.tables.controls.restrictions.c
-    query = select(columns.reference, columns.position, columns.amount_minor).where(
-        columns.subject == account, columns.asset == asset.code
+    table, bank = snapshot.tables.controls.restrictions, restriction.participant
+    is_shared = restriction.payee is not None and account not in list_pooled_accounts(
+        snapshot, bank
     )
-    all_versions = snapshot.connection.execute(query.order_by(columns.position)).all()
+    query = select(*table.c["reference", "position", "amount_minor"]).filter_by(asset=asset.code)
+    if is_shared:
+        query = query.filter_by(subject=account)
+    else:
+        query = query.where(reference_condition(table, bank, account, [restriction.reference]))
+    all_versions = snapshot.connection.execute(query.order_by(table.c.position)).all()
     versions = [row for row in all_versions if row.reference == restriction.reference]
     other_references = {row.reference for row in all_versions} - {restriction.reference}
-    is_shared = restriction.payee is not None and account not in list_pooled_accounts(
-        snapshot, restriction.participant
-    )
-    hits_query = select(HITS.c.id, HITS.c.state, BLOCKED.c.digest).join(
-        HITS, BLOCKED.c.hit == HITS.c.id
-    )
-    hits_query = hits_query.where(
-        HITS.c.bank == restriction.participant, BLOCKED.c.payer == account
-    )
+    hits_query = select(
+        HITS.c.id, HITS.c.state, *BLOCKED.c["digest", "asset", "amount_minor"]
+    ).join(HITS, BLOCKED.c.hit == HITS.c.id)
+    hits_query = hits_query.where(HITS.c.bank == bank, BLOCKED.c.payer == account)
     if not is_shared:
         hits_query = hits_query.where(BLOCKED.c.digest == restriction.reference)
     hits_by_digest: dict[bytes, list[Any]] = defaultdict(list)
@@ -178,7 +224,10 @@ def _load_claims(
         )
         if attempt is None and digest != restriction.reference:
             continue
-        position, amount_minor = attempt or (first_version.position, first_version.amount_minor)
+        # The first version is too small if a reviewer has occupied the reference.
+        paid_minor = hit_rows[0].amount_minor if hit_rows[0].asset == asset.code else 0
+        placed_minor = max(first_version.amount_minor, paid_minor)
+        position, amount_minor = attempt or (first_version.position, placed_minor)
         seized_minor = sum(
             max(0, before.amount_minor - after.amount_minor)
             for before, after in pairwise(versions)

@@ -34,6 +34,7 @@ from tallystick.services.database.store.customer_payments import (
     CustomerPayment,
     load_customer_payments,
 )
+from tallystick.services.database.tables.controls import HAS_STOP_FLAG
 from tallystick.services.database.tables.gateway import MESSAGES
 from tallystick.services.database.tables.ledger import id_suffixes
 from tallystick.services.database.tables.screening import HITS
@@ -214,7 +215,7 @@ def _read_ledger_rows(snapshot: ReadSnapshot, ids: Collection[bytes]) -> list[An
 
 @lru_cache(maxsize=16)
 def _select_freezes(restrictions: Table, links: Table, bank: int) -> CompoundSelect[Any]:
-    subjects = select(restrictions.c.subject).filter_by(bank=bank, ended=None)
+    subjects = select(restrictions.c.subject).filter_by(bank=bank, ended=None).where(HAS_STOP_FLAG)
     subjects = subjects.where(restrictions.c.flags.bitwise_and(int(RestrictionFlag.NO_DEBITS)) != 0)
     linked = select(links.c.account).filter_by(bank=bank).where(links.c.customer.in_(subjects))
     people = select(HITS.c.person).filter_by(bank=bank, account=hits.ANY_ACCOUNT)

@@ -23,6 +23,7 @@ from tallystick.services.database.queries.filters import LIMIT_MAX
 from tallystick.services.database.queries.name_lookup import load_parties_by_account
 from tallystick.services.database.queries.versions import ControlQuery
 from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.controls import HAS_STOP_FLAG
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.personal_data import payee_directory
@@ -170,7 +171,7 @@ def _select_credit_freezes(restrictions: Table, links: Table, bank: int) -> Sele
     return (
         select(func.coalesce(links.c.account, row.subject), row.position)
         .outerjoin_from(restrictions, links, is_linked)
-        .where(row.bank == bank, row.ended.is_(None))
+        .where(row.bank == bank, row.ended.is_(None), HAS_STOP_FLAG)
         .where(row.flags.bitwise_and(int(RestrictionFlag.NO_CREDITS)) != 0)
         .order_by(row.position)
     )

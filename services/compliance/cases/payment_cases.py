@@ -43,7 +43,7 @@ def find_payment_cases(
         if row.bank == bank
     ]
     if pending_places:
-        for digest in pending_places.keys() & find_pending_hits(snapshot, bank):
+        for digest in find_pending_hits(snapshot, bank, pending_places):
             hits = list_payment_hits(snapshot, viewer, digest, compliance)
             pairs += [(pending_places[digest], hit.case_number) for hit in hits]
     cases: dict[LedgerPosition, list[int]] = {}

@@ -47,7 +47,8 @@ def read_alert_payment(snapshot: ReadSnapshot, key: CaseKey, alert: str) -> Enfo
     """Return the stopped payment of one of a case's alerts, or raise `Refused(NOT_FOUND)`."""
     if (enforcement := read_case_enforcement(snapshot, key).get(alert)) is None:
         raise Refused(RejectReason.NOT_FOUND, f"Case {key.number} has no such stopped payment.")
-    return enforcement
+    free_minor = enforcement.free_minor  # the result outlives the snapshot
+    return replace(enforcement, read_free_minor=lambda: free_minor)
 
 
 def decide_payment(

@@ -4,12 +4,13 @@ The fraud service acts on these facts and the case shows them, so a step that a 
 hand counts like one of the service, and a restore repeats nothing.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
+from functools import cache, partial
 from itertools import pairwise
 from typing import Any, Final, Literal
 
-from sqlalchemy import ColumnElement, Row, func, select
+from sqlalchemy import ColumnElement, Row, select
 
 from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, OUTCOME, Status
@@ -30,7 +31,12 @@ from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.markers import marker_condition
 from tallystick.services.database.queries.account_history import read_balances
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.database.queries.protocol_upgrades import read_level
 from tallystick.services.database.queries.rejection_advice import describe_reason_code
+from tallystick.services.database.queries.restriction_lookup import (
+    reference_condition,
+    sum_restrictions,
+)
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.database.tables.screening import REQUESTS
@@ -70,10 +76,19 @@ class Enforcement:
     """The largest amount that was ever blocked for the payment."""
     blocked_minor: int
     seized_minor: int
-    free_minor: int
-    """The account's balance less all blocked amounts. It is negative if they exceed it."""
+    read_free_minor: Callable[[], int]
     is_returnable: bool = False
     """Whether the gateway can write a pacs.004 that identifies this payment."""
+    needs_permission: bool = True
+    """Whether the ledger decides which payments the attester blocks, as it does below level 10."""
+
+    @property
+    def free_minor(self) -> int:
+        """The account's balance less all blocked amounts. It is negative if they exceed it.
+
+        It adds up every block of the account, so it is read on first use, from the open snapshot.
+        """
+        return self.read_free_minor()
 
     @property
     def is_cleared(self) -> bool:
@@ -89,6 +104,12 @@ class Enforcement:
             return self.payment.state == "held"
         # The ledger itself blocks what a customer has when it declines their payment.
         return self.outcome == "failed" and (self.was_pending or self.is_pooled)
+
+    @property
+    def is_unfunded_debit(self) -> bool:
+        """Whether a block would now take other customers' money, and the ledger would allow it."""
+        is_unfunded = self.payment.refusal == UNFUNDED and not self.payment.is_incoming
+        return is_unfunded and not self.needs_permission
 
     @property
     def is_in_progress(self) -> bool:
@@ -136,6 +157,8 @@ class Enforcement:
                 f"The ledger rejected the payment and blocked {blocked}, for example because the "
                 f"account lacked free funds. {_BY_HAND}"
             )
+        if self.is_unfunded_debit:
+            return f"The account lacked the funds, so the amount is not blocked. {_BY_HAND}"
         if refusal == UNFUNDED:
             cause = "The account lacks the funds, so the amount is not blocked."
             if self.payment.is_incoming:
@@ -176,6 +199,26 @@ class Enforcement:
 
 def read_enforcement(snapshot: ReadSnapshot, payment: StoppedPayment) -> Enforcement:
     """Read the state of one stopped payment."""
+    return read_enforcements(snapshot, [payment])[0]
+
+
+def read_enforcements(
+    snapshot: ReadSnapshot, payments: Sequence[StoppedPayment]
+) -> list[Enforcement]:
+    """Read the states of stopped payments, and each account's free funds at most once."""
+    if not payments:
+        return []
+    needs_permission = not read_level(snapshot).blocks_any_reference
+    read_free = cache(partial(_read_free_minor, snapshot))
+    return [_read_traces(snapshot, payment, read_free, needs_permission) for payment in payments]
+
+
+def _read_traces(
+    snapshot: ReadSnapshot,
+    payment: StoppedPayment,
+    read_free: Callable[[int, bytes, str], int],
+    needs_permission: bool,
+) -> Enforcement:
     connection = snapshot.connection
     waits = snapshot.tables.waits.c
     wait = connection.execute(select(waits.ended).filter_by(digest=payment.digest)).first()
@@ -203,7 +246,8 @@ def read_enforcement(snapshot: ReadSnapshot, payment: StoppedPayment) -> Enforce
         placed_minor=placed_minor,
         blocked_minor=blocked_minor,
         seized_minor=seized_minor,
-        free_minor=_read_free_minor(snapshot, payment),
+        read_free_minor=partial(read_free, payment.bank, payment.account, payment.asset),
+        needs_permission=needs_permission,
     )
 
 
@@ -215,9 +259,9 @@ def has_unique_uetr(snapshot: ReadSnapshot, payment: StoppedPayment) -> bool:
 
 def was_released_manually(snapshot: ReadSnapshot, payment: StoppedPayment) -> bool:
     """Return whether the ledger records a credit's release for crediting by hand."""
-    lifts = select(snapshot.tables.controls.restrictions.c.position).filter_by(
-        subject=payment.account, reference=payment.digest, flags=0, kind=NUMBER_BY_KIND[Restrict]
-    )
+    table = snapshot.tables.controls.restrictions
+    lifts = select(table.c.position).filter_by(flags=0, kind=NUMBER_BY_KIND[Restrict])
+    lifts = lifts.where(reference_condition(table, payment.bank, payment.account, [payment.digest]))
     return any(
         OUTCOME.decode_trusted(block.outcomes[lift.index]).id.startswith(MANUAL_RELEASE)
         for lift in map(decode_position, snapshot.connection.scalars(lifts).all())
@@ -308,11 +352,12 @@ def _read_blocks(
 ) -> tuple[int, int, int]:
     """Return the largest, the current and the seized amount of a payment's block."""
     table = snapshot.tables.controls.restrictions
-    query = select(table).filter_by(bank=payment.bank, subject=payment.account, by_authority=False)
+    query = select(table).filter_by(by_authority=False)
     overflow = query.filter_by(reference=OVERFLOW_REFERENCE, position=end_position)
     if not payment.is_incoming and snapshot.connection.execute(overflow).first():
         return payment.amount_minor, payment.amount_minor, 0
-    query = query.filter_by(reference=payment.digest).where(table.c.asset.in_((payment.asset, "")))
+    query = query.where(reference_condition(table, payment.bank, payment.account, [payment.digest]))
+    query = query.where(table.c.asset.in_((payment.asset, "")))
     versions = snapshot.connection.execute(query.order_by(table.c.position, table.c.step)).all()
     seized_minor = sum(
         max(0, before.amount_minor - after.amount_minor)
@@ -326,15 +371,13 @@ def _read_blocks(
     )
 
 
-def _read_free_minor(snapshot: ReadSnapshot, payment: StoppedPayment) -> int:
-    columns = snapshot.tables.controls.restrictions.c
-    blocked_query = select(func.sum(columns.amount_minor)).filter_by(
-        bank=payment.bank, subject=payment.account, asset=payment.asset, ended=None
-    )
-    viewer = Viewer("screening", participant=payment.bank)
+def _read_free_minor(snapshot: ReadSnapshot, bank: int, account: bytes, asset: str) -> int:
+    groups = sum_restrictions(snapshot.connection, snapshot.tables, account)
+    blocked_minor = sum(group.amount_minor for group in groups if group.asset == asset)
+    viewer = Viewer("screening", participant=bank)
     balance_minor = sum(
         balance.balance_minor
-        for balance in read_balances(snapshot, viewer, payment.account)
-        if balance.asset.code == payment.asset
+        for balance in read_balances(snapshot, viewer, account)
+        if balance.asset.code == asset
     )
-    return balance_minor - int(snapshot.connection.scalar(blocked_query) or 0)
+    return balance_minor - blocked_minor

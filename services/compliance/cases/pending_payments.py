@@ -5,9 +5,10 @@ payment's accounts or on another account of the same customer.
 """
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
+from itertools import product
 from typing import Any, Final, NamedTuple
 
 from sqlalchemy import ColumnElement, Row, Select, or_, select, union_all
@@ -108,18 +109,19 @@ def find_paused_digests(snapshot: ReadSnapshot, payments: Sequence[BankPayment])
 
 
 def find_pending_hits(
-    snapshot: ReadSnapshot, bank: int, digest: bytes | None = None
+    snapshot: ReadSnapshot, bank: int, digests: Collection[bytes] | None = None
 ) -> dict[bytes, dict[bytes, HitState]]:
     """Return the state of each hit by its id, for each of the bank's pending payments that has any.
 
-    A cleared hit is left out for payments that began after it was cleared. `digest` selects one
-    payment.
+    A cleared hit is left out for payments that began after it was cleared. `digests` selects
+    payments.
     """
     waits = snapshot.tables.waits.c
     direct_query, *account_queries = _build_hit_queries(snapshot.tables, bank)
     hits: dict[bytes, dict[bytes, HitState]] = defaultdict(dict)
-    for query in (direct_query, *account_queries):
-        statement = query if digest is None else query.where(waits.digest == digest)
+    batches = [None] if digests is None else list(batched(digests))
+    for query, batch in product((direct_query, *account_queries), batches):
+        statement = query if batch is None else query.where(waits.digest.in_(batch))
         for row in snapshot.connection.execute(statement).all():
             if (
                 query is direct_query
@@ -139,7 +141,7 @@ def list_payment_hits(
     """
     if (bank := viewer.bank) is None:
         return []
-    states = find_pending_hits(snapshot, bank, digest).get(digest, {})
+    states = find_pending_hits(snapshot, bank, [digest]).get(digest, {})
     return describe_hits(snapshot, viewer, digest, states, compliance)
 
 
@@ -198,7 +200,8 @@ def _build_hit_queries(tables: Tables, bank: int) -> tuple[Select[Any], ...]:
         by_account = pending_legs.join(accounts, accounts.c.number == party)
         queries.append(by_account.join(HITS, HITS.c.id == accounts.c.hit))
     columns = waits.digest, waits.position, HITS.c.id, HITS.c.state, HITS.c.decided_ms
-    return tuple(query.where(HITS.c.bank == bank).with_only_columns(*columns) for query in queries)
+    is_own = HITS.c.bank + 0 == bank  # with that index, SQLite would visit every hit of the bank
+    return tuple(query.where(is_own).with_only_columns(*columns) for query in queries)
 
 
 def _select_hit_accounts(tables: Tables, bank: int) -> Any:

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 from sqlalchemy import select
 
 from tallystick.services.compliance.alerts import alert_id
-from tallystick.services.compliance.cases.payment_enforcement import Enforcement, read_enforcement
+from tallystick.services.compliance.cases.payment_enforcement import Enforcement, read_enforcements
 from tallystick.services.compliance.cases.pending_payments import PaymentHit, describe_hits
 from tallystick.services.compliance.cases.store import CaseKey
 from tallystick.services.compliance.cases.unlisted_hits import NO_MESSAGE, derive_hit_id
@@ -72,7 +72,7 @@ def read_case_enforcement(snapshot: ReadSnapshot, key: CaseKey) -> dict[str, Enf
         STOPPED.c.bank == key.bank,
         STOPPED.c.state != "ended",
     )
-    by_digest = {payment.digest: read_enforcement(snapshot, payment) for payment in payments}
+    by_digest = {item.payment.digest: item for item in read_enforcements(snapshot, payments)}
     return {
         alert_id(row.key): by_digest[row.digest]
         for row in snapshot.connection.execute(alerts_query.order_by(ALERTS.c.number))

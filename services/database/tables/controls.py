@@ -22,12 +22,15 @@ from sqlalchemy import (
     Text,
     func,
     literal_column,
+    text,
 )
 
 from tallystick.network.wire.transactions.controls import LimitRow
 
 decode_rows: Final = msgspec.msgpack.Decoder(tuple[LimitRow, ...]).decode
 """Decodes the columns `limit_rows` and `rows_before`."""
+HAS_STOP_FLAG: Final = text("flags NOT IN (0, 16)")
+"""Selects the restrictions that do more than block an amount, which have their own index."""
 NO_ROWS: Final = msgspec.msgpack.encode(())
 
 Number = BigInteger().with_variant(Integer, "sqlite")
@@ -271,6 +274,13 @@ def _define_restrictions_table(metadata: MetaData, generation: int) -> Table:
         Column("kind", SmallInteger, nullable=False),
         Column("actor", LargeBinary, nullable=False),
         Column("ended", Number),
+    )
+    Index(f"restrictions_key_{generation}", *table.c["subject", "reference", "ended"])
+    Index(
+        f"restrictions_stops_{generation}",
+        *table.c["bank", "ended", "position"],
+        sqlite_where=HAS_STOP_FLAG,
+        postgresql_where=HAS_STOP_FLAG,
     )
     Index(f"restrictions_subject_{generation}", table.c.subject, table.c.ended)
     Index(f"restrictions_bank_{generation}", table.c.bank, table.c.position)

@@ -9,13 +9,14 @@ from typing import Final, NamedTuple
 
 from sqlalchemy import Connection, select, update
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Restrict
 from tallystick.services.compliance.cases.payment_enforcement import (
     UNFUNDED,
     Enforcement,
     has_unique_uetr,
-    read_enforcement,
+    read_enforcements,
     was_released_manually,
 )
 from tallystick.services.compliance.cases.unlisted_hits import NO_MESSAGE, derive_hit_id
@@ -30,11 +31,13 @@ from tallystick.services.compliance.screening.stopped_payments import (
     update_payment,
 )
 from tallystick.services.database.queries.active_limits import get_protocol_level
+from tallystick.services.database.queries.name_lookup import lookup_account_bank
+from tallystick.services.database.queries.protocol_upgrades import read_level
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.database.tables.screening import REQUESTS, STOPPED
 from tallystick.services.fraud.screening.screener import Screener
-from tallystick.services.sql.changes import Topic, announce
+from tallystick.services.sql.changes import Topic, announce, change_rows
 
 BATCH_SIZE: Final = 50
 RECHECK_MS: Final = 1_000
@@ -43,6 +46,9 @@ RECHECK_MS_MAX: Final = 30_000
 """Longest such delay. It also applies after the ledger has rejected a step."""
 BLOCKED_RETURN_LEVEL: Final = 9
 """From this protocol level, an amount stays blocked until its return has settled."""
+ANSWERED_MAX: Final = 10_000
+"""Number of settled blocks that are remembered. The release of any other waits for its deadline."""
+_FORBIDDEN: Final = RejectReason.NOT_PERMITTED.code
 
 
 class _Step(NamedTuple):
@@ -55,6 +61,8 @@ class _Step(NamedTuple):
     refusal: str | None = None
     is_manual: bool = False
     lacks_order: bool | None = None
+    needs_no_block: bool = False
+    """Whether it must wait while a delayed block could still stop the money again."""
 
 
 class AmountBlocking:
@@ -72,6 +80,22 @@ class AmountBlocking:
         self._build_restriction = build_restriction
         self._submit = submit
         self._clock_ms = clock_ms
+        self._has_retried_credits = False
+        self._answered_until_ms = BoundedCache[bytes, int](limit=ANSWERED_MAX)
+        """By digest, the `sent_until_ms` up to which every block that was sent has an outcome."""
+
+    async def retry_forgotten_credits(self, attester: bytes) -> None:
+        """Once per process from level 10, retry the credits whose permission the ledger lacked."""
+        if self._has_retried_credits:
+            return
+        if not (await self._books.run_query(read_level)).blocks_any_reference:
+            return
+        if (bank := await self._books.run_query(lookup_account_bank, attester)) is not None:
+            refused = update(STOPPED).filter_by(bank=bank, state="held", refusal=_FORBIDDEN)
+            await self._books.database.write_durably(
+                change_rows, Topic.RECORDS, refused.values(refusal="", due_ms=0)
+            )
+            self._has_retried_credits = True
 
     async def advance_payments(self, bank: int) -> bool:
         """Do the next step for a batch of payments, and return whether more are due."""
@@ -89,7 +113,22 @@ class AmountBlocking:
         if drafts := await database.write_durably(self._store_steps, bank, plans, drafts):
             reasons = await self._submit(list(drafts.values()))
             await database.write_durably(self._store_outcomes, drafts, reasons)
+            for (payment, draft), reason in zip(drafts.items(), reasons, strict=True):
+                if draft.add and reason is None and self._is_answered(payment):
+                    self._answered_until_ms.put(payment.digest, draft.valid_until_ms)
         return len(plans) == BATCH_SIZE
+
+    def _is_answered(self, payment: StoppedPayment) -> bool:
+        return payment.sent_until_ms in (0, self._answered_until_ms.get(payment.digest))
+
+    def _may_block_appear(self, snapshot: ReadSnapshot, enforcement: Enforcement) -> bool:
+        """Return whether a block that was sent can still be ordered, or is not indexed yet."""
+        if snapshot.as_of.time_ms > enforcement.payment.sent_until_ms:
+            return False
+        if enforcement.needs_permission:  # which the first block has used up
+            return not enforcement.placed_minor
+        is_indexed = enforcement.placed_minor >= enforcement.payment.amount_minor
+        return not (is_indexed and self._is_answered(enforcement.payment))
 
     def _plan_steps(self, snapshot: ReadSnapshot, bank: int) -> list[tuple[Enforcement, _Step]]:
         waits = snapshot.tables.waits.c
@@ -99,11 +138,14 @@ class AmountBlocking:
         now_ms = self._clock_ms()
         is_due = STOPPED.c.due_ms <= now_ms, STOPPED.c.bank == bank, ~is_pending.exists()
         plans = []
-        for payment in load_stopped_payments(snapshot.connection, *is_due, limit=BATCH_SIZE):
-            enforcement = read_enforcement(snapshot, payment)
+        payments = load_stopped_payments(snapshot.connection, *is_due, limit=BATCH_SIZE)
+        for enforcement in read_enforcements(snapshot, payments):
+            payment = enforcement.payment
             plan = _plan_incoming if payment.is_incoming else _plan_outgoing
             is_signed = self._signatures.is_payment_signed(snapshot.connection, enforcement)
             step = plan(snapshot, enforcement) if is_signed else _Step(rechecks=True)
+            if step.needs_no_block and self._may_block_appear(snapshot, enforcement):
+                step = _Step(rechecks=True, is_manual=step.is_manual)
             plans.append((enforcement, step))
         return plans
 
@@ -181,14 +223,20 @@ def _plan_outgoing(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
 
 def _plan_block(enforcement: Enforcement) -> _Step:
     payment = enforcement.payment
-    if payment.is_waived or enforcement.placed_minor:
+    if payment.is_waived or payment.refusal == _FORBIDDEN or enforcement.is_unfunded_debit:
         return _Step()
-    if payment.refusal == RejectReason.NOT_PERMITTED.code:  # which never changes
+    # From level 10, a reviewer's smaller block under the same reference is raised.
+    can_raise = enforcement.is_pooled and not enforcement.needs_permission
+    if enforcement.placed_minor and not (
+        can_raise and enforcement.lacks_block and not enforcement.seized_minor
+    ):
         return _Step()
-    # The ledger accepts one block per payment on such an account, so a part would be final.
+    # On a bank's own account, a block needs free funds for all of it.
     # An outgoing payment is tried once anyway, because from level 9 funds may never help.
-    may_wait = payment.is_incoming or payment.refusal == UNFUNDED
-    if may_wait and enforcement.is_pooled and enforcement.free_minor < payment.amount_minor:
+    # From level 10, so is an incoming one, which saves adding up all other blocks.
+    missing_minor = payment.amount_minor - enforcement.blocked_minor
+    may_wait = payment.refusal == UNFUNDED or (payment.is_incoming and enforcement.needs_permission)
+    if may_wait and enforcement.is_pooled and enforcement.free_minor < missing_minor:
         return _Step(rechecks=True, refusal=UNFUNDED)
     return _Step(blocks=True)
 
@@ -223,12 +271,12 @@ def _plan_release(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
     if is_manual and (step := _plan_block(enforcement)).blocks and not payment.refusal:
         return step  # only its lift can record the release on the ledger
     is_manual = is_manual or bool(payment.is_manual) or was_released_manually(snapshot, payment)
-    step = _plan_lift(snapshot, enforcement, _Step("released", refusal=""))
+    step = _plan_lift(enforcement, _Step("released", refusal=""))
     return step._replace(is_manual=is_manual)
 
 
 def _plan_return(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
-    """Pay a return from other funds, because it can fail and the attester blocks only once."""
+    """Pay a return from other funds, because it can fail."""
     state, due = (
         enforcement.payment.state,
         _Step("return_due", rechecks=True, refusal="", lacks_order=False),
@@ -237,7 +285,7 @@ def _plan_return(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
         state == "return_sent" and bool(enforcement.payment.lacks_order)
     )
     if enforcement.outcome == "settled":
-        return _plan_lift(snapshot, enforcement, _Step("returned", refusal=""))
+        return _plan_lift(enforcement, _Step("returned", refusal=""))
     if enforcement.outcome == "pending":
         return _Step("return_sent", rechecks=True, lacks_order=lacks_order)
     if lacks_order:  # it has failed, and nobody will send it again
@@ -247,16 +295,15 @@ def _plan_return(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
     if enforcement.find_return_error():
         return _Step("held", rechecks=True)
     if not enforcement.blocked_minor or get_protocol_level(snapshot) < BLOCKED_RETURN_LEVEL:
-        return _plan_lift(snapshot, enforcement, due)
+        return _plan_lift(enforcement, due)
     return due if enforcement.free_minor >= enforcement.blocked_minor else _Step(rechecks=True)
 
 
-def _plan_lift(snapshot: ReadSnapshot, enforcement: Enforcement, next_step: _Step) -> _Step:
+def _plan_lift(enforcement: Enforcement, next_step: _Step) -> _Step:
     """Return `next_step` once the amount is not blocked, and no block can still be ordered."""
     if enforcement.blocked_minor:
         return _Step(blocks=False)
-    may_arrive = snapshot.as_of.time_ms <= enforcement.payment.sent_until_ms
-    return _Step(rechecks=True) if may_arrive and not enforcement.placed_minor else next_step
+    return next_step._replace(needs_no_block=True)
 
 
 def _is_screened(connection: Connection, payment: StoppedPayment) -> bool:

@@ -46,7 +46,7 @@ from tallystick.services.compliance.screening.stopped_payments import StoppedPay
 from tallystick.services.database.queries.name_lookup import load_parties_by_account
 from tallystick.services.database.queries.protocol_upgrades import (
     find_binding_orders_position,
-    find_upgrade_position,
+    read_level,
 )
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.screening import BLOCKED, STOPPED
@@ -59,6 +59,11 @@ from tallystick.services.fraud.screening.pending_checks import (
     check_pending_payments,
     describe_pending_payment,
 )
+from tallystick.services.fraud.screening.pending_sweep import (
+    RESCREENED_BATCHES_PER_SWEEP,
+    PendingSweep,
+)
+from tallystick.services.fraud.screening.plain_freezes import submit_freezes
 from tallystick.services.fraud.screening.screener import Screener
 from tallystick.services.sql.batches import batched
 from tallystick.services.sql.changes import FALLBACK_S, Topic, change_rows
@@ -113,6 +118,9 @@ class HitEnforcement:
         """The last pending payment that was screened against `_lists`."""
         self._unnamed: dict[bytes, bool] = {}
         """The payments that lack names, by digest, each with whether it is paused for that."""
+        self._full_batches = 0
+        """How many rounds in a row have rescreened a full batch."""
+        self._sweep: PendingSweep | None = None
         self._has_work = False
 
     async def run(self) -> None:
@@ -130,10 +138,12 @@ class HitEnforcement:
 
     async def run_round(self) -> bool:
         """Do one step of each task, and return whether more work is waiting."""
+        await self._blocking.retry_forgotten_credits(self._account)
         horizon_ms = self._clock_ms() + int(1_000 * FALLBACK_S)
         self._has_work = await self._books.run_query(_has_enforcement_work, horizon_ms)
         if not self._has_work:
             self._applied.clear()
+            self._sweep = None
             return False
         if (bank := await self._books.run_query(self._find_bank)) is None:
             return False
@@ -164,6 +174,7 @@ class HitEnforcement:
 
     async def _rescreen_payments(self, bank: int) -> bool:
         """Screen each pending payment once against the lists in force."""
+        full_batches, self._full_batches = self._full_batches, 0
         lists = self._screener.lists.get(bank)
         if lists is not self._lists:
             self._lists = lists
@@ -178,7 +189,9 @@ class HitEnforcement:
         await self._check_payments(bank, payments)
         await self._books.database.write(_keep_requests, payments)
         self._screened_position = payments[-1].position
-        return len(payments) == BATCH_SIZE
+        if len(payments) == BATCH_SIZE:
+            self._full_batches = full_batches + 1
+        return self._full_batches > 0
 
     async def _check_payments(self, bank: int, payments: Sequence[BankPayment]) -> set[bytes]:
         """Screen pending payments, record their hits, and return the digests that may resume."""
@@ -202,7 +215,7 @@ class HitEnforcement:
         return {digest for digest, check in checks.items() if check.may_resume}
 
     async def _choose_actions(
-        self, bank: int, hits: dict[bytes, dict[bytes, HitState]]
+        self, bank: int, page: Collection[bytes], hits: dict[bytes, dict[bytes, HitState]]
     ) -> dict[bytes, PauseAction]:
         """Return the action that each payment needs. Resuming can settle a payment, so it needs a
         new clear result.
@@ -210,7 +223,7 @@ class HitEnforcement:
         actions = {digest: _choose_pause_action(states.values()) for digest, states in hits.items()}
         cleared = {digest for digest in actions if actions[digest] is PauseAction.RESUME}
         resumable = {item for item in cleared if self._applied.get(item) is not PauseAction.RESUME}
-        digests = resumable | (self._unnamed.keys() - (actions.keys() - cleared))
+        digests = resumable | ((self._unnamed.keys() & page) - (actions.keys() - cleared))
         actions = {digest: actions[digest] for digest in actions.keys() - resumable}
         for batch in batched(digests):
             payments = await self._books.run_query(load_pending_payments, bank, batch)
@@ -225,22 +238,33 @@ class HitEnforcement:
         return actions
 
     async def _enforce_payment_hits(self, bank: int) -> bool:
-        """Pause, resume or end a batch of payments. Return whether more are due."""
-        hits = await self._books.run_query(self._read_pending_hits, bank)
-        actions = await self._choose_actions(bank, hits)
-        self._applied = {
-            digest: action
-            for digest, action in self._applied.items()
-            if actions.get(digest) is action
-        }
-        for digest, action in self._applied.items():
-            if action is PauseAction.RESUME:
+        """Act on the next page of pending payments. Return whether more work is waiting."""
+        if self._sweep is None or not self._sweep.remaining:
+            if self._full_batches % RESCREENED_BATCHES_PER_SWEEP > 1:
+                return False
+            hits = await self._books.run_query(find_pending_hits, bank)
+            digests = dict.fromkeys([*hits, *self._unnamed])
+            self._applied = {key: self._applied[key] for key in self._applied.keys() & digests}
+            new_first = sorted(digests, key=lambda digest: digest in self._applied)
+            self._sweep = PendingSweep(self._lists, self._screened_position, new_first)
+        sweep = self._sweep
+        sweep.has_backlog |= await self._enforce_page(bank, sweep, sweep.take_page())
+        return sweep.has_backlog or bool(sweep.remaining)
+
+    async def _enforce_page(self, bank: int, sweep: PendingSweep, page: Collection[bytes]) -> bool:
+        """Pause, resume or end a batch of a page's payments. Return whether more are due."""
+        hits = await self._books.run_query(self._read_pending_hits, bank, page)
+        actions = await self._choose_actions(bank, page, hits)
+        for digest in self._applied.keys() & page:
+            if actions.get(digest) is not self._applied[digest]:
+                del self._applied[digest]
+            elif actions[digest] is PauseAction.RESUME:
                 self._unnamed.pop(digest, None)
         due_digests = [digest for digest in actions if digest not in self._applied]
-        if self._lists is not None and all(
-            actions[digest] is PauseAction.RESUME for digest in due_digests
-        ):
-            self._screener.activation.mark_checked(bank, self._lists, self._screened_position)
+        if all(actions[digest] is PauseAction.RESUME for digest in due_digests):
+            sweep.unchecked_pages -= 1
+        if sweep.lists is not None and not sweep.remaining and not sweep.unchecked_pages:
+            self._screener.activation.mark_checked(bank, sweep.lists, sweep.screened_position)
         if not due_digests:
             return False
         due_digests.sort(key=lambda digest: actions[digest] is PauseAction.RESUME)
@@ -268,11 +292,11 @@ class HitEnforcement:
         return len(due_digests) > BATCH_SIZE
 
     def _read_pending_hits(
-        self, snapshot: ReadSnapshot, bank: int
+        self, snapshot: ReadSnapshot, bank: int, page: Collection[bytes]
     ) -> dict[bytes, dict[bytes, HitState]]:
         return {
             digest: self._screener.signatures.verify_states(snapshot.connection, bank, states)
-            for digest, states in find_pending_hits(snapshot, bank).items()
+            for digest, states in find_pending_hits(snapshot, bank, page).items()
         }
 
     def _link_hits(
@@ -302,7 +326,7 @@ class HitEnforcement:
         blocks = [
             block for payment in payments for block in self._build_amount_restrictions(payment)
         ]
-        if blocks and not await self._books.run_query(_ledger_blocks_returned_funds):
+        if blocks and not (await self._books.run_query(read_level)).guards_pending:
             require_accepted(
                 await self._submit(blocks),
                 harmless=(RejectReason.NOT_PERMITTED, RejectReason.TOO_MANY_RESTRICTIONS),
@@ -340,7 +364,8 @@ class HitEnforcement:
             until_ms = max((draft.valid_until_ms for draft in drafts), default=0)
             if (attempt := await write(freezes.begin_freeze, hit, until_ms, ledger_ms)) is None:
                 continue
-            results = await self._submit(drafts)
+            level = await self._books.run_query(read_level)
+            results = await submit_freezes(self._submit, drafts, level.allows_plain_freeze)
             refusals = (
                 reason.code
                 for reason in results
@@ -434,13 +459,6 @@ def _record_refusals(
         statement = update(STOPPED).filter_by(digest=payment.digest)
         statement = statement.values(refusal="" if reason is None else reason.code)
         change_rows(connection, Topic.RECORDS, statement)
-
-
-def _ledger_blocks_returned_funds(snapshot: ReadSnapshot) -> bool:
-    position = find_upgrade_position(
-        snapshot.connection, snapshot.tables, lambda level: level.guards_pending
-    )
-    return position is not None
 
 
 @lru_cache(maxsize=2)

@@ -15,7 +15,16 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
 from tallystick.common.errors import require_present
-from tallystick.network.proofs.control_records import CONTROLS_RECORD, CUSTOMER, controls_key
+from tallystick.network.proofs.control_records import (
+    BLOCKED_AMOUNT_RECORD,
+    BLOCKED_TOTALS,
+    BLOCKED_TOTALS_RECORD,
+    CONTROLS_RECORD,
+    CUSTOMER,
+    Restriction,
+    blocked_amount_key,
+    controls_key,
+)
 from tallystick.network.proofs.queue_records import QUEUED_ASSETS_KEY
 from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome, Outcome2, Status
 from tallystick.network.wire.bounds import TIME_MS_MAX
@@ -494,11 +503,27 @@ class Chain:
 
 def _check_blocked_funds(node_name: str, ledger: Ledger, guards: GuardChecker) -> None:
     """Compare the node's restrictions with the funds that paused payments have returned."""
-    for account_id in [name for name, blocks in guards.blocks.items() if blocks]:
+    expected = *guards.blocks.items(), *guards.attester_blocks.items()
+    for account_id in sorted({name for name, blocks in expected if blocks}):
         account = require_present(ledger.account(account_id), "a payer has no account")
         stored = ledger.state.record(controls_key(account_id, account.seed))
         restrictions = () if stored is None else CONTROLS_RECORD.decode(stored).restrictions
+        if any(entry.is_total for entry in restrictions):
+            blocks = *guards.blocks[account_id], *guards.attester_blocks[account_id]
+            references = {reference for reference, _ in blocks}
+            restrictions += _read_separate_blocks(ledger, account_id, account.seed, references)
+            guards.case_counts["Level 10: separate blocks"] += 1
         guards.check_blocks(node_name, account_id, restrictions)
+
+
+def _read_separate_blocks(
+    ledger: Ledger, account_id: bytes, seed: bytes, references: set[bytes]
+) -> tuple[Restriction, ...]:
+    totals = require_present(ledger.state.record(BLOCKED_TOTALS + account_id + seed), "no totals")
+    salt = BLOCKED_TOTALS_RECORD.decode(totals).salt
+    keys = (blocked_amount_key(account_id, salt, reference) for reference in references)
+    records = map(BLOCKED_AMOUNT_RECORD.decode, filter(None, map(ledger.state.record, keys)))
+    return tuple(entry for record in records for entry in record.restrictions)
 
 
 def _read_link_from_child(ledger: Ledger, height: int) -> bytes:

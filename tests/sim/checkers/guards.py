@@ -8,7 +8,9 @@ A paused payment never settles. From level 8:
 - What no reviewer released stays within the 24-hour limit.
 - One person at a root account neither weakens dual approval nor appoints the second approver.
 - A payer neither pauses nor ends its own authorization.
-- On its bank's own account, an attester blocks only the amount of one payment, once.
+- On its bank's own account, an attester blocks only the amount of one payment, once. From level 10,
+  it blocks any amount there if a screening row applies.
+- Under the plain reference, an attester does nothing, except that from level 10 it adds a freeze.
 - One key of an account with two cancels only a queued or held payment.
 """
 
@@ -16,7 +18,8 @@ from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from tallystick.contracts.protocol_levels import LEVELS
+from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
+from tallystick.contracts.protocol_levels import LEVELS, Level
 from tallystick.network.proofs.control_records import Restriction
 from tallystick.network.proofs.receipts import Cause, Outcome, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
@@ -54,6 +57,7 @@ SCREENED_ASSET, DAILY_LIMIT_MINOR = "EUR", 2_500
 PAYMENT_LIMIT_MINOR = 3_000
 """Rule R01 in every asset and tier."""
 SENT_AMOUNT, SCREENING, HOLD, REJECT = 1, 7, 2, 3
+FREEZE = RestrictionFlag.NO_DEBITS | RestrictionFlag.NO_CREDITS
 HELD, AUTHORIZED, QUEUED, COMMITTED = "hold", "authorization", "queued payment", "deal side"
 
 
@@ -102,12 +106,18 @@ class GuardChecker:
         default_factory=lambda: defaultdict(dict)
     )
     """The returned funds that each account must have blocked, by (digest, asset)."""
+    attester_blocks: defaultdict[bytes, dict[tuple[bytes, str], int]] = field(
+        default_factory=lambda: defaultdict(dict)
+    )
+    """The same for what the attester has blocked without a permission."""
     blockable: Counter[tuple[bytes, bytes, str]] = field(default_factory=Counter)
     """What an attester could block, by (account, digest, asset)."""
     _time_ms: int = 0
+    _level: Level = LEVELS[1]
 
     def begin_block(self, level: int, time_ms: int) -> None:
         self.is_guarded, self._time_ms = LEVELS[level].guards_pending, time_ms
+        self._level = LEVELS[level]
 
     def check_outcome(self, transaction: Transaction, outcome: Outcome) -> None:
         """Check the next outcome of the current block."""
@@ -132,9 +142,15 @@ class GuardChecker:
             for entry in restrictions
             if not entry.by_authority
         }
+        is_kept = self.attester_blocks[account].items() <= stored.items()
+        require(is_kept, "I10", f"{node} lost a block of the attester")
         overflow = Counter[str]()
         for entry in restrictions:
-            if not entry.by_authority and not entry.account and not entry.creditor:
+            if (
+                not entry.by_authority
+                and not entry.account
+                and entry.reference == OVERFLOW_REFERENCE
+            ):
                 overflow[entry.asset] += entry.amount_minor
         for (digest, asset), amount in self.blocks[account].items():
             if stored.get((digest, asset), 0) < amount:
@@ -338,12 +354,34 @@ class GuardChecker:
         is_reviewer = change.account == root or (
             change.account in reviewers and change.holder != root
         )
+        own_blocks = self.attester_blocks[change.holder]
+        for key in [key for key in own_blocks if key[0] == change.reference]:
+            del own_blocks[key]
         for key in [key for key in blocks if key[0] == change.reference]:
             require(is_reviewer, "I10", "an attester changed the block of a paused payment")
             del blocks[key]
             self._count("reviewer lifted a block")
         is_pooled = change.holder in (root, self.roles.get((root, "settlement-account")))
-        if is_pooled and change.add and not is_reviewer:
+        if is_reviewer:
+            return
+        is_screened = any(
+            row.measure == SCREENING for row in self._list_rows(change.holder, change.asset)
+        )
+        if not any(change.reference):
+            only_freezes = not change.lift and change.add | FREEZE == FREEZE
+            is_allowed = self._level.allows_plain_freeze and only_freezes and not is_pooled
+            require(is_allowed, "I10", "an attester misused the plain reference")
+            self.case_counts["Level 10: plain freeze"] += 1
+        elif is_pooled and is_screened and self._level.blocks_any_reference:
+            require(
+                change.add == RestrictionFlag.BLOCK_AMOUNT,
+                "I10",
+                "an attester froze its bank's own account",
+            )
+            self.attester_blocks[change.holder][change.reference, change.asset] = (
+                change.amount_minor
+            )
+        elif is_pooled and change.add:
             amount = self.blockable.pop((change.holder, change.reference, change.asset), 0)
             require(
                 change.add == RestrictionFlag.BLOCK_AMOUNT and 0 < change.amount_minor <= amount,

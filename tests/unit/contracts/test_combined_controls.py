@@ -326,3 +326,20 @@ def test_record_with_the_most_restrictions_can_be_decoded():
         for asset in assets:
             overflow(asset)
         assert len(s.read_controls(s.alice).restrictions) == 594
+
+    # At level 10, each asset's total takes the place of its overflow block.
+    largest = {"asset": "JPY", "amount_minor": bounds.AMOUNT_MINOR_MAX}
+    pending = s.split(s.alice, (s.bob, 1, "JPY"), capturer=s.bob, settle_by_ms=s.now_ms + DAY_MS)
+    s.expect(
+        (pending, AUTHORIZED),
+        s.restrict(s.reviewer, s.alice, BLOCK, reference=OVERFLOW_REFERENCE, **largest),
+    )
+    s.upgrade()
+    s.upgrade()
+    s.expect(s.pause(s.attester, pending, END))
+    for asset in ("EUR", *new_assets):
+        overflow(asset)
+    assert len(s.read_controls(s.alice).restrictions) == 594
+    s.expect(s.restrict(s.reviewer, s.alice, lift=BLOCK, reference=OVERFLOW_REFERENCE))
+    totals = [entry for entry in s.read_controls(s.alice).restrictions if entry.is_total]
+    assert [entry.amount_minor for entry in totals] == [1] * bounds.ASSETS_MAX

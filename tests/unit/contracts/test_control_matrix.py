@@ -46,9 +46,9 @@ CAUSED_BY_TRANSACTIONS = {"TRANSACTION", "RELEASED", "DENIED", "POSTED", "CANCEL
 
 SOURCES = {
     LIMITS: "aml limits measures releases_limits checks_every_payee_bank sent_amount sent_count received_amount received_count balance",
-    HOLDS: "lapses fraud_score monitoring REVIEW",
-    RESTRICTIONS: "controls binding_orders NO_DEBITS NO_CREDITS CLOSED BLOCK_AMOUNT",
-    SCREENS: "pauses guards_pending screening blocks_only_funded keeps_blockable denies_late_hits",
+    HOLDS: "lapses raises_pooled_holds fraud_score monitoring REVIEW",
+    RESTRICTIONS: "controls separates_blocks binding_orders NO_DEBITS NO_CREDITS CLOSED BLOCK_AMOUNT",
+    SCREENS: "pauses guards_pending screening blocks_only_funded keeps_blockable denies_late_hits blocks_any_reference allows_plain_freeze",
     SIGNING: "",
     NAMED: "names_signers",
     TWO: "roles bank_roles independent_approvals binds_grants separates_duties",

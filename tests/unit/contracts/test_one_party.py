@@ -3,7 +3,7 @@
 Each run sets up a bank with every control on, and lets one party send random transactions of every
 relevant type. The party also signs for each account whose keys it has come to hold. A run lasts
 less than the notice period, and stays within one 24-hour window. `StaffRun` also records what
-the party moved, freed and locked, which must be what the manual says.
+the party moved, freed and locked, which must be exactly its `POWERS`. The manual must list them.
 """
 
 from functools import cache
@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.network.proofs.governance_records import GOVERNOR
 from tallystick.network.proofs.receipts import Cause, Status
+from tallystick.network.wire import bounds
 from tallystick.network.wire import transactions as kinds
 from tallystick.network.wire.transactions import NO_ACCOUNT, Ruling
 from tallystick.network.wire.transactions.controls import PauseAction
@@ -26,6 +27,7 @@ from tests.vectors.levels.controls import HELD
 from tests.vectors.levels.guarded_payments import BLOCK, REVIEW, SCREENING
 from tests.vectors.levels.history_builder import public_keys
 from tests.vectors.levels.instructions import AUTHORIZED, MAY_HOLD, RELEASE
+from tests.vectors.levels.pooled_accounts import occupy_places
 from tests.vectors.levels.scenario import DAY_MS
 
 BANK, DAILY_LIMIT, SIGNING_LIMIT, STEPS = 90, 1_000, 50, 60
@@ -296,6 +298,19 @@ BLOCKS = "Block one received or funded payment on the settlement account"
 STOPS_BANK = "Restrict the settlement account"
 STOPS_CUSTOMER = "Restrict a customer's account"
 REKEYS = "Replace the keys of an account without signing limits"
+BLOCKS_FREE = "Block the settlement account's free funds"
+
+POWERS = {
+    "root": {STOPS_BANK, STOPS_CUSTOMER, BLOCKS, PAUSES, RESUMES, REKEYS},
+    "reviewer": {STOPS_BANK, STOPS_CUSTOMER, BLOCKS},
+    "attester": {BLOCKS_FREE, STOPS_CUSTOMER, BLOCKS, PAUSES, RESUMES, LIFTS_OWN},
+    "gateway": {PAYS, RESERVES},
+    **{party: set() for party in ("customer", "approver", "payee", "other bank")},
+}
+"""All that one party may do. No party may seize, change rules, exceed a limit, release what needs
+two reviewers, free what another party blocked, or link an account to a frozen customer. The
+attester may not stop money that has not arrived, and no member of staff may obstruct its sanctions.
+"""
 
 
 class StaffRun(Run):
@@ -320,6 +335,7 @@ class StaffRun(Run):
                 self.sign(kinds.SetLimitSigners, self.joint, keys=self.get_keys(self.joint)[:1])
             )
         self.can_unlink = level > 8
+        self.may_block_free_funds = level > 9 and party == "attester"
 
     def check_settled(self, transaction, outcome):
         super().check_settled(transaction, outcome)
@@ -328,7 +344,13 @@ class StaffRun(Run):
         match transaction:
             case kinds.Restrict(add=0):
                 is_own = self.party == "attester" or transaction.reference not in (HIT, bytes(32))
-                self.powers.add(LIFTS_OWN if is_own else "lifted a block")
+                is_plain = not any(transaction.reference)
+                self.powers.add(LIFTS_OWN if is_own and not is_plain else "lifted a block")
+            case kinds.Restrict(holder=self.joint) if self.may_block_free_funds:
+                blocked_minor = sum(self.blocks(self.joint).values())
+                assert blocked_minor <= self.balance(self.joint), "blocked future credits"
+                is_credit = transaction.reference == self.digest(self.credit)
+                self.powers.add(BLOCKS if is_credit else BLOCKS_FREE)
             case kinds.Restrict(holder=self.joint) if transaction.reference == self.digest(
                 self.credit
             ):
@@ -442,8 +464,29 @@ def read_documented_powers(party):
 
 
 @pytest.mark.parametrize("party", PARTIES)
-def test_one_party_achieves_exactly_what_the_manual_says(party):
-    assert find_powers(9, party) == read_documented_powers(party)
+@pytest.mark.parametrize("level", [pytest.param(9, marks=pytest.mark.long), 10])
+def test_one_party_achieves_only_its_own_powers(level, party):
+    assert find_powers(level, party) == POWERS[party] - (set() if level > 9 else {BLOCKS_FREE})
+
+
+def test_manual_lists_exactly_these_powers():
+    assert {party: read_documented_powers(party) for party in PARTIES} == POWERS
+
+
+@pytest.mark.parametrize("level", [9, 10])
+def test_one_reviewer_obstructs_sanctions_only_below_level_10(level, monkeypatch):
+    monkeypatch.setattr(bounds, "POOLED_RESTRICTIONS_MAX", bounds.RESTRICTIONS_MAX + 1)
+    run = StaffRun(level, "reviewer", 0)
+    run.expect(credit := run.transfer(run.bob, run.joint, 5))
+    run.expect(run.block(run.first, run.joint, run.credit, 1))
+    for holder in (run.customer, run.joint):
+        occupy_places(run, run.first, holder)
+    labels = run.run(
+        run.restrict(run.attester, run.customer, NO_DEBITS),
+        run.block(run.attester, run.joint, run.credit, 30),
+        run.block(run.attester, run.joint, credit, 5),
+    )
+    assert labels.count("SETTLED") == (3 if level > 9 else 0)
 
 
 def test_same_runs_find_the_faults_of_level_8():
@@ -457,4 +500,4 @@ def test_same_runs_find_the_faults_of_level_8():
         },
         "attester": {STOPS_BANK},
     }
-    assert {party: find_powers(8, party) - find_powers(9, party) for party in faults} == faults
+    assert {party: find_powers(8, party) - POWERS[party] for party in faults} == faults

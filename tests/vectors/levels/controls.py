@@ -9,6 +9,7 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import NO_ACCOUNT, Ruling, Subject
 from tallystick.network.wire.transactions.controls import Period, RestrictionFlag
 from tests.ledger_actions import limit_row
+from tests.ledger_restrictions import list_restrictions
 from tests.vectors.levels.history_builder import HOUR_MS, HistoryBuilder
 from tests.vectors.levels.scenario import DAY_MS, Scenario
 
@@ -273,7 +274,8 @@ def pooled_accounts(play: HistoryBuilder) -> None:
             *((hit, "DECLINED") for hit in hits),
             s.transfer(payer, s.bob, 10),
         )
-        references = [restriction.reference for restriction in s.read_controls(payer).restrictions]
+        restrictions = list_restrictions(s.builder.ledger.records, payer)
+        references = [restriction.reference for restriction in restrictions]
         assert references == [s.digest(hit) for hit in hits[: s.pick(17, 16)]]
         s.expect(
             s.restrict(s.alder, payer, lift=BLOCK, reference=references[0]),

@@ -58,6 +58,7 @@ from tests.vectors.levels import (
     guarded_payments,
     instructions,
     pauses,
+    pooled_accounts,
     queues,
     rotation,
     seeds,
@@ -492,6 +493,17 @@ SCENARIOS[9] = (
     *(scene for scene in SCENARIOS[8] if scene is not delegation.freeze_delegated_issuer),
     *separate_duties.SCENARIOS,
     delegation.freeze_delegated_issuer,
+)
+_PERMISSION_SCENES = (
+    guarded_payments.block_on_settlement_account,
+    guarded_payments.queue_possible_match,
+    separate_duties.block_only_funded_payments,
+    separate_duties.block_credit_after_new_seed,
+)
+"""The scenes in which the attester needs a permission to block on a screened account."""
+SCENARIOS[10] = (
+    *(scene for scene in SCENARIOS[9] if scene not in _PERMISSION_SCENES),
+    *pooled_accounts.SCENARIOS,
 )
 
 

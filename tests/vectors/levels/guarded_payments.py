@@ -30,6 +30,7 @@ from tallystick.network.wire.transactions.controls import (
 )
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tests.ledger_actions import limit_row
+from tests.ledger_restrictions import list_restrictions
 from tests.vectors.levels.banks import BankScenario
 from tests.vectors.levels.controls import HELD
 from tests.vectors.levels.history_builder import HistoryBuilder, public_keys
@@ -58,7 +59,7 @@ class GuardedScenario(BankScenario):
 
     def blocks(self, holder: bytes) -> dict[bytes, int]:
         """Return an account's blocked amounts by reference."""
-        restrictions = self.read_controls(holder).restrictions
+        restrictions = list_restrictions(self.builder.ledger.records, holder)
         return {entry.reference: entry.amount_minor for entry in restrictions if entry.amount_minor}
 
     def block(self, sender: bytes, holder: bytes, payment: Transaction, amount: int) -> Restrict:

@@ -1,6 +1,7 @@
 """The scenes of paused payments in level 7's golden history. Each one also asserts its outcomes."""
 
 from tallystick.contracts.aml.rule_outcome import HOLD
+from tallystick.contracts.state import read_level
 from tallystick.network.proofs.pending_records import PAUSE as PAUSE_PREFIX
 from tallystick.network.wire.transactions import Attest, Ruling, Subject, Transaction
 from tallystick.network.wire.transactions.controls import (
@@ -103,11 +104,13 @@ def freeze_as_attester(builder: HistoryBuilder | int) -> None:
     """Cover that an attester freezes its bank's customers, and changes no other restriction."""
     s = Scenario(builder)
     hit, other = {"reference": b"h" * 32}, {"reference": b"o" * 32}
+    can_freeze = read_level(s.builder.ledger).allows_plain_freeze
+    plain_flags = RestrictionFlag.CLOSED if can_freeze else FREEZE
     s.expect(
         s.restrict(s.reviewer, s.savings, RestrictionFlag.REVIEW, **other),
         (s.restrict(s.attester, s.bob, FREEZE, **hit), "NOT_PERMITTED"),
         (s.restrict(s.attester, s.alder, FREEZE, **hit), "NOT_PERMITTED"),
-        (s.restrict(s.attester, s.alice, FREEZE), "NOT_PERMITTED"),
+        (s.restrict(s.attester, s.alice, plain_flags), "NOT_PERMITTED"),
         (s.restrict(s.attester, s.savings, FREEZE, **other), "NOT_PERMITTED"),
         (s.restrict(s.attester, s.savings, lift=RestrictionFlag.REVIEW, **other), "NOT_PERMITTED"),
         s.restrict(s.attester, s.alice, FREEZE, **hit),

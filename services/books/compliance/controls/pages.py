@@ -23,7 +23,7 @@ from tallystick.services.books.compliance.controls.node_limits import AccountUsa
 from tallystick.services.books.payments import control_signing
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
-from tallystick.services.compliance.cases.blocked_amount_queries import list_blocked_amounts
+from tallystick.services.compliance.cases.blocked_amount_queries import build_blocked_amounts
 from tallystick.services.compliance.cases.freezes import FREEZE_FLAGS
 from tallystick.services.compliance.limits.incoming_findings import (
     IncomingPage,
@@ -32,6 +32,7 @@ from tallystick.services.compliance.limits.incoming_findings import (
 from tallystick.services.compliance.restrictions import (
     Customer,
     IndexedRestriction,
+    find_active_restrictions,
     find_customer,
     list_active_restrictions,
     list_restriction_history,
@@ -196,16 +197,20 @@ def _load_account_controls(
     full_query = ControlQuery(account=account, limit=LIMIT_MAX)
     history_query = ControlQuery(account=account, limit=HISTORY_MAX)
     limit_sets = list_active_limit_sets(snapshot, viewer, full_query).lines
+    restrictions = list_active_restrictions(snapshot, viewer, full_query).lines
+    # A lift frees every asset under its reference, also one beyond this page.
+    references = [entry.reference for entry in restrictions if entry.amount_minor]
+    blocks = find_active_restrictions(snapshot, viewer, account, references)
     return AccountControls(
         holder=holder,
         customer=find_customer(snapshot, viewer, account),
         limit_sets=tuple(
             sorted(limit_sets, key=lambda limit_set: (limit_set.asset.code, limit_set.source))
         ),
-        restrictions=list_active_restrictions(snapshot, viewer, full_query).lines,
+        restrictions=restrictions,
         uncleared=frozenset(
             blocked.restriction.reference
-            for blocked in list_blocked_amounts(snapshot, viewer, account)
+            for blocked in build_blocked_amounts(snapshot, viewer, blocks)
             if blocked.hit and blocked.step != "release"
         ),
         history=list_restriction_history(snapshot, viewer, history_query),

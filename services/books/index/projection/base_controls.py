@@ -11,7 +11,7 @@ from sqlalchemy import Connection, Table, delete, func, select, update
 
 from tallystick.contracts.protocol_levels import LEVEL, LEVEL_KEY
 from tallystick.network.proofs import control_records as records
-from tallystick.network.proofs.base_state import BaseState
+from tallystick.network.proofs.base_state import ACCOUNT_PREFIXES, BaseState
 from tallystick.network.proofs.business_calendar import CALENDAR, CALENDAR_RECORD
 from tallystick.network.proofs.governance_records import ROLE
 from tallystick.network.proofs.state_records import find_record_owner_bank
@@ -54,6 +54,9 @@ def write_base_controls(
             elif record.customer:
                 link = {"account": name, "bank": bank, "customer": record.customer}
                 links.append(build_row(tables.customers, **link, position=position))
+        elif key.startswith(records.BLOCKED_AMOUNT):
+            blocks = records.BLOCKED_AMOUNT_RECORD.decode_trusted(value).restrictions
+            restrictions += [_build_restriction(bank, key[-20:], item) for item in blocks]
         elif key.startswith((records.NETWORK_LIMITS, records.BANK_LIMITS)):
             for tier, item in enumerate(records.POLICY_RECORD.decode_trusted(value).tiers):
                 limit_sets += [_build_set(bank, None, name.decode(), tier, item)] if item else []
@@ -89,7 +92,7 @@ def _iter_shard_records(
 ) -> Iterator[tuple[bytes, bytes, int | None]]:
     """Yield the network's records and those of the shard's banks, each with its bank."""
     for key, value in state.records.items():
-        is_account = key.startswith(records.CONTROLS)
+        is_account = key.startswith(ACCOUNT_PREFIXES)
         bank = state.accounts[key[-20:]].bank if is_account else find_record_owner_bank(key)
         if bank is None or cache.shard is None or bank in cache.shard:
             yield key, value, bank

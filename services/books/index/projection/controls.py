@@ -5,7 +5,9 @@ announces the restriction that a screening hit creates. It is derived from the p
 or from its pause, with the ledger's own functions.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import msgspec
@@ -16,6 +18,7 @@ from tallystick.contracts.aml.measures import MEASURES, Source, decode_rule_numb
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.profile import MISSING
 from tallystick.contracts.aml.restriction_changes import (
+    OVERFLOW_REFERENCE,
     RestrictionChange,
     covers_seizure,
     plan_payment_block,
@@ -30,6 +33,7 @@ from tallystick.contracts.blocked_amounts import build_attempts
 from tallystick.contracts.protocol_levels import LEVELS, NEWEST, Level
 from tallystick.network.proofs.control_records import Restriction
 from tallystick.network.proofs.governance_records import SCORE_MAX, SETTLEMENT_ACCOUNT
+from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions import (
     NO_ACCOUNT,
     Attest,
@@ -46,6 +50,10 @@ from tallystick.network.wire.transactions.codec import kind_number
 from tallystick.network.wire.transactions.controls import NOT_ASSESSED
 from tallystick.services.database.blocks.decoded_transactions import RawFinding
 from tallystick.services.database.cursor import INDEX_BITS
+from tallystick.services.database.queries.restriction_lookup import (
+    reference_condition,
+    sum_restrictions,
+)
 from tallystick.services.database.tables.controls import NO_ROWS, decode_rows
 from tallystick.services.database.tables.ledger import Tables, id_suffixes
 from tallystick.services.sql.bulk_insert import Row, build_row, insert_row, insert_rows
@@ -70,6 +78,19 @@ class ControlEvent(NamedTuple):
     hits: tuple[ScreeningHit, ...] = ()
     paused_digest: bytes = b""
     """The digest of a paused payment that has returned its reserved funds."""
+
+
+@dataclass(slots=True)
+class _Totals:
+    """The number of its bank's restrictions on an account, and all its blocked amounts by asset."""
+
+    count: int = 0
+    blocked_minor: Counter[str] = field(default_factory=Counter)
+
+    def add(self, restriction: Restriction | None, sign: int) -> None:
+        if restriction is not None and restriction.flags:
+            self.count += 0 if restriction.by_authority else sign
+            self.blocked_minor[restriction.asset] += sign * restriction.amount_minor
 
 
 def find_screening_sources(findings: Iterable[RawFinding], action: int = REJECT) -> frozenset[int]:
@@ -105,8 +126,9 @@ def build_attestation_rows(table: Table, position: int, attest: Attest) -> list[
 
 def write_controls(connection: Connection, tables: Tables, events: Sequence[ControlEvent]) -> None:
     """Apply the events of one batch. Its accounts and tier changes must already be written."""
+    totals: dict[bytes, _Totals] = {}
     for position, transaction, hits, paused_digest in events:
-        writer = _ControlWriter(connection, tables, position, transaction.account)
+        writer = _ControlWriter(connection, tables, position, transaction.account, totals)
         if isinstance(transaction, ChangePolicy):
             writer.apply_policy_change(transaction)
         elif isinstance(transaction, RaiseLevel):
@@ -133,13 +155,20 @@ class _ControlWriter:
     """Writes the changes of the transaction that `sender` sent at position `at`."""
 
     def __init__(
-        self, connection: Connection, tables: Tables, position: int, sender: bytes
+        self,
+        connection: Connection,
+        tables: Tables,
+        position: int,
+        sender: bytes,
+        totals: dict[bytes, _Totals],
     ) -> None:
         self._connection = connection
         self._tables = tables
         self._position = position
         self._sender = sender
         self._controls = tables.controls
+        self._totals = totals
+        """The totals that this batch has read so far, by account."""
 
     def apply_policy_change(self, change: ChangePolicy) -> None:
         """Write a new version of each changed limit set, and a bank's role assignments."""
@@ -212,7 +241,7 @@ class _ControlWriter:
             links = self._controls.customers.c
             customer_query = select(links.customer).where(links.account == change.holder)
             subject = self._connection.execute(customer_query).scalar_one()
-        state = self._load_restrictions(bank, subject)
+        state = self._load_restrictions(bank, subject, [change.reference])
         if isinstance(change, Restrict):
             height = self._position >> INDEX_BITS
             updates = plan_restriction_changes(
@@ -231,18 +260,13 @@ class _ControlWriter:
     def block_screened_amounts(self, hits: Sequence[ScreeningHit]) -> None:
         """Write the restrictions with which screening hits block amounts of the sender."""
         bank = self._lookup_bank(self._sender)
-        state = self._load_restrictions(bank, self._sender)
         is_pooled = self._is_bank_owned_account(bank)
-        level = self._read_level()
+        level, totals = self._read_level(), self._read_totals()
         for step, hit in enumerate(hits):
             if len(hits) > 1 and not self._is_hit_caused_by_asset(bank, hit):
                 continue
-            blocked_minor = sum(
-                restriction.amount_minor
-                for restriction in state.restrictions
-                if restriction.asset == hit.asset
-            )
-            free_minor = hit.balance_minor - blocked_minor
+            state = self._load_for_block(bank, hit.attempt.digest, is_pooled, level)
+            free_minor = hit.balance_minor - totals.blocked_minor[hit.asset]
             height = self._position >> INDEX_BITS
             change = plan_screening_block(
                 state,
@@ -254,20 +278,25 @@ class _ControlWriter:
                 per_asset=level.binding_orders,
                 overflows=level.guards_pending,
                 only_funded=level.blocks_only_funded,
+                count=totals.count if level.separates_blocks else None,
             )
             if change is not None:
                 self._write_restriction_version((bank, self._sender), state, change, hit.kind, step)
 
     def block_returned_funds(self, payment: Transaction, digest: bytes) -> None:
         """Write the blocks on the funds that a paused payment returned, if this level has them."""
-        if not self._read_level().guards_pending:
+        level = self._read_level()
+        if not level.guards_pending:
             return
         bank = self._lookup_bank(self._sender)
-        state = self._load_restrictions(bank, self._sender)
         is_pooled = self._is_bank_owned_account(bank)
         height = self._position >> INDEX_BITS
         for step, (asset, attempt) in enumerate(build_attempts(payment, digest).items()):
-            change = plan_payment_block(state, asset, attempt, height, is_pooled=is_pooled)
+            state = self._load_for_block(bank, digest, is_pooled, level)
+            count = self._read_totals().count if level.separates_blocks else None
+            change = plan_payment_block(
+                state, asset, attempt, height, is_pooled=is_pooled, count=count
+            )
             if change is not None:
                 self._write_restriction_version(
                     (bank, self._sender), state, change, kind_number(payment), step
@@ -326,17 +355,38 @@ class _ControlWriter:
         query = select(accounts.participant).where(accounts.account == account)
         return int(self._connection.execute(query).scalar_one())
 
-    def _load_restrictions(self, bank: int, subject: bytes) -> ControlState:
+    def _read_totals(self) -> _Totals:
+        """Return the sender's totals, which are read once per batch."""
+        if self._sender not in self._totals:
+            totals = self._totals[self._sender] = _Totals()
+            for group in sum_restrictions(self._connection, self._tables, self._sender):
+                totals.count += 0 if group.by_authority else group.entries
+                totals.blocked_minor[group.asset] += group.amount_minor
+        return self._totals[self._sender]
+
+    def _load_for_block(
+        self, bank: int, digest: bytes, is_pooled: bool, level: Level
+    ) -> ControlState:
+        """Return at least those of the sender's restrictions that can take a payment's amount."""
+        references = None
+        if is_pooled and level.separates_blocks:
+            is_full = self._read_totals().count >= bounds.POOLED_BLOCKS_MAX
+            references = [digest, OVERFLOW_REFERENCE] if is_full else [digest]
+        return self._load_restrictions(bank, self._sender, references)
+
+    def _load_restrictions(
+        self, bank: int, subject: bytes, references: Sequence[bytes] | None
+    ) -> ControlState:
         """Return the restrictions in force on an account or customer, in the ledger's order."""
         table = self._controls.restrictions
         state = ControlState()
-        columns = table.c
-        rows = self._connection.execute(
-            select(table)
-            .where(columns.subject == subject, columns.ended.is_(None), columns.bank == bank)
-            .where(columns.flags != 0)
-            .order_by(columns.position, columns.step)
-        )
+        query = select(table).filter_by(ended=None)
+        if references is None:
+            query = query.filter_by(subject=subject, bank=bank)
+        else:
+            query = query.where(reference_condition(table, bank, subject, references))
+        query = query.where(table.c.flags != 0).order_by(table.c.position, table.c.step)
+        rows = self._connection.execute(query)
         state.restrictions = tuple(
             Restriction(
                 row.by_authority,
@@ -372,7 +422,10 @@ class _ControlWriter:
         is_replaced = table.c.flags == 0
         if before is not None:
             is_replaced |= table.c.asset == before.asset
-        close_current = update(table).filter_by(**key).where(table.c.ended.is_(None), is_replaced)
+        close_current = update(table).filter_by(by_authority=after.by_authority, ended=None)
+        close_current = close_current.where(
+            reference_condition(table, bank, subject, [after.reference]), is_replaced
+        )
         self._connection.execute(close_current.values(ended=self._position))
         self._connection.execute(
             insert(table).values(
@@ -389,3 +442,6 @@ class _ControlWriter:
             )
         )
         state.replace_restriction(before, after)
+        if subject in self._totals:
+            self._totals[subject].add(before, -1)
+            self._totals[subject].add(after, 1)

@@ -1,16 +1,22 @@
 """The books service derives the blocks, roles and limit usage that level 8 changes implicitly."""
 
 from functools import cache
+from operator import attrgetter
 from types import SimpleNamespace
 
 import pytest
+from sqlalchemy import delete, select
 
 from tallystick.contracts.aml.control_state import decode_state
+from tallystick.contracts.state import account_key
+from tallystick.network.proofs.base_state import BaseStateBuilder
 from tallystick.network.proofs.control_records import bank_role_key, controls_key
 from tallystick.network.proofs.governance_records import ROLE
+from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions import NO_ACCOUNT, Ruling
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.services.books.index.projection.base_controls import write_base_controls
 from tallystick.services.compliance.cases.freezes import find_role_holder
 from tallystick.services.compliance.restrictions import (
     find_customer,
@@ -20,7 +26,8 @@ from tallystick.services.database.queries.account_lookup import get_limit_usage
 from tallystick.services.database.queries.versions import ControlQuery
 from tallystick.services.database.visibility import Viewer
 from tests.books.ledgers import FakeLedger, load_books
-from tests.vectors.levels import bound_grants, guarded_payments, separate_duties
+from tests.ledger_restrictions import list_restrictions
+from tests.vectors.levels import bound_grants, guarded_payments, pooled_accounts, separate_duties
 from tests.vectors.levels.controls import HELD
 from tests.vectors.levels.guarded_payments import SCREENING, GuardedScenario
 from tests.vectors.levels.history_builder import ALDER, HistoryBuilder, genesis, vote_key
@@ -116,6 +123,50 @@ async def test_links_and_blocks_match_the_ledger_at_level_9(database):
         assert sum(line.amount_minor for line in page.lines) == sum(
             entry.amount_minor for entry in controls.restrictions
         )
+
+
+def block_beyond_the_limit(builder):
+    s = pooled_accounts.PooledScenario(builder)
+    largest = bounds.AMOUNT_MINOR_MAX
+    s.expect(*(s.place(s.reviewer, number, largest, "JPY") for number in (100, 101)))
+    for amount in (1, 2, 4, 8):
+        s.decline(amount)
+    s.expect(s.lift(s.reviewer, 1), s.lift(s.reviewer, 2))
+    for amount in (16, 32):
+        s.end_paused({"EUR": amount})
+    assert s.read_totals() == {"EUR": 19}
+
+
+async def test_separate_blocks_match_the_ledger_at_level_10(database, monkeypatch):
+    monkeypatch.setattr(bounds, "POOLED_BLOCKS_MAX", 20)
+    state, ledger = play(upgrade, upgrade, *pooled_accounts.SCENARIOS, block_beyond_the_limit)
+    books = await load_books(database, ledger)
+    builder = BaseStateBuilder()
+    for key, value in state.records.items():
+        builder.add(key, value)
+    for account_id, account in state.accounts.items():
+        builder.add(account_key(account_id), account.encode())
+    fields = attrgetter("reference", "flags", "asset", "amount_minor", "creditor")
+    expected = sorted(
+        (account, *fields(entry))
+        for account in state.accounts
+        for entry in list_restrictions(state.records, account)
+    )
+    tables = await books.run_query(attrgetter("tables"))
+    table = tables.controls.restrictions
+
+    def read_rows(connection):
+        rows = connection.execute(select(table).filter_by(ended=None).where(table.c.flags != 0))
+        return sorted((row.subject, *fields(row)) for row in rows if row.subject in state.accounts)
+
+    def start_from_base_state(connection):
+        connection.execute(delete(table))
+        cache = SimpleNamespace(tables=tables, shard=None)
+        write_base_controls(connection, cache, builder.build(), 2**40, 0)
+
+    assert await database.read(read_rows) == expected
+    await database.write(start_from_base_state)
+    assert await database.read(read_rows) == expected
 
 
 def hold_within_and_over_limits(builder):

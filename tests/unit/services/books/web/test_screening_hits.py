@@ -50,7 +50,7 @@ from tallystick.services.compliance.screening.requests import (
 )
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.database.visibility import Viewer
-from tallystick.services.fraud.screening import enforcement
+from tallystick.services.fraud.screening import enforcement, pending_sweep
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tests.books.dialects import DATABASES
 from tests.books.hit_bank import open_hit_bank
@@ -500,3 +500,17 @@ def test_payment_is_not_resumed_before_it_is_screened_against_a_new_list(bank, m
     bank.decide("Jorunn Kesteval", "clear_hit")
     bank.enforce()
     assert can_capture(bank, payee, authorization)
+
+
+def test_pending_payments_are_paused_and_resumed_page_by_page(bank, monkeypatch):
+    monkeypatch.setattr(pending_sweep, "PAGE_SIZE", 2)
+    monkeypatch.setattr(enforcement, "BATCH_SIZE", 1)
+    payer, payee = bank.customer(), bank.fake_ledger.open(BIRCH)
+    authorizations = [bank.authorize(payer, payee, 1_00) for _ in range(5)]
+    bank.name(payer, "Fenwick Oralund")
+    bank.name(payee, "Greta Holm")
+    bank.publish("ORALUND, Fenwick")
+    assert not any(can_capture(bank, payee, raw) for raw in authorizations)
+    bank.decide("Fenwick Oralund", "clear_hit")
+    bank.enforce()
+    assert all(can_capture(bank, payee, raw) for raw in authorizations)

@@ -119,8 +119,9 @@ def test_unfunded_possible_match_is_blocked_once_it_is_confirmed_and_funded(gate
     assert gateway.close_case(name).status == 303
 
 
-def test_unfunded_match_is_left_to_a_reviewer_at_level_9(tmp_path):
-    with open_receiving_bank(tmp_path, level=9) as gateway:
+@pytest.mark.parametrize("level", [9, 10])
+def test_unfunded_match_is_left_to_a_reviewer_from_level_9(tmp_path, level):
+    with open_receiving_bank(tmp_path, level=level) as gateway:
         name = "Odalric Vemmerstad"
         raw = submit_hit(gateway, name, 20_00)
         gateway.bank.decide(name, "confirm_hit")

@@ -5,6 +5,7 @@ import pytest
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.services.compliance.cases.pending_payments import list_pending_payments
+from tallystick.services.fraud import late_results
 from tallystick.services.fraud.late_results import RETRY_MS, LateResults
 from tallystick.services.fraud.score_recorder import ResultBuffer
 from tallystick.services.fraud.stream_scorer import ScoringStream
@@ -68,7 +69,8 @@ def set_hold_rule(env, condition: str) -> None:
 
 
 @AT_LEVEL_8
-async def test_only_clear_payments_are_released_and_each_is_attested_once(env):
+async def test_only_clear_payments_are_released_and_each_is_attested_once(env, monkeypatch):
+    monkeypatch.setattr(late_results, "BATCH_SIZE", 2)
     set_hold_rule(env, "sent_24h > 25")
     hold_payments(env, (env.listed, 1), (env.stranger, 2), (env.other, 20_00), (env.other, 10_00))
     service = Service(env)

@@ -1,0 +1,123 @@
+"""From level 10, the fraud service blocks and freezes whatever fills an account's places."""
+
+import pytest
+
+from tallystick.common.errors import OperationalError
+from tallystick.contracts import blocked_amounts
+from tallystick.network.wire import bounds
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.services.compliance.cases.customer_freezes import read_freezes
+from tallystick.services.compliance.cases.freezes import freeze_reference, read_credit_freezes
+from tallystick.services.compliance.restrictions import find_active_restrictions
+from tallystick.services.database.visibility import Viewer
+from tallystick.services.fraud.screening.enforcement import VALID_MS
+from tests.books.ledgers import ALDER
+from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
+
+ALL_PLACES = [number.to_bytes(32) for number in range(1, bounds.RESTRICTIONS_MAX + 1)]
+FORGOTTEN = "Ansgar Tolvemir"
+
+
+def block_cents(gateway, holder, references):
+    block = gateway.bank.reviewer, holder, RestrictionFlag.BLOCK_AMOUNT
+    drafts = [
+        gateway.scenario.make_restriction(*block, reference=name, asset="USD", amount_minor=1)
+        for name in references
+    ]
+    assert not any(outcome.reason for outcome in gateway.ledger.seal(*drafts))
+
+
+@pytest.fixture(scope="module")
+def gateway(tmp_path_factory):
+    """A bank whose ledger forgot a listed credit at level 9, and has no place left for blocks."""
+    with open_receiving_bank(tmp_path_factory.mktemp("pooled"), level=9) as gateway:
+        gateway.ledger.seal(gateway.ledger.make_issue(gateway.account, len(ALL_PLACES)))
+        block_cents(gateway, gateway.account, ALL_PLACES)
+        gateway.bank.import_name(FORGOTTEN)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(blocked_amounts, "_write_bucket", lambda *_: None)
+            gateway.forgotten = gateway.receive(FORGOTTEN)
+        gateway.work(rounds=1, pause_ms=VALID_MS)
+        assert gateway.read_blocked_minor(gateway.forgotten.raw) == 0
+        gateway.ledger.raise_level(10)
+        gateway.work(rounds=1)
+        yield gateway
+
+
+def test_forgotten_credit_is_blocked_after_the_upgrade_and_released_at_once(gateway):
+    assert gateway.read_blocked_minor(gateway.forgotten.raw) == AMOUNT_MINOR
+    gateway.bank.decide(FORGOTTEN, "clear_hit")
+    gateway.work()
+    assert gateway.is_delivered(gateway.forgotten)
+
+
+def test_release_waits_for_a_block_whose_outcome_is_unknown(gateway, monkeypatch):
+    name, bank, delayed = "Berengar Usqualin", gateway.bank, []
+
+    async def delay(drafts):
+        delayed.extend(drafts)
+        raise OperationalError("no validator responded")
+
+    bank.import_name(name)
+    monkeypatch.setattr(bank.enforcement._blocking, "_submit", delay)
+    incoming = gateway.announce(name)
+    gateway.scenario.seal("received", incoming.raw)
+    with pytest.raises(OperationalError):
+        gateway.work()
+    monkeypatch.undo()
+    gateway.work(rounds=1)
+    assert gateway.read_blocked_minor(incoming.raw) == AMOUNT_MINOR
+    bank.decide(name, "clear_hit")
+    gateway.work()
+    assert (gateway.read_blocked_minor(incoming.raw), gateway.is_delivered(incoming)) == (0, False)
+    assert gateway.run(bank._submit(delayed)) == [None]
+    gateway.work(pause_ms=VALID_MS)
+    assert (gateway.read_blocked_minor(incoming.raw), gateway.is_delivered(incoming)) == (0, True)
+
+
+def test_credit_is_blocked_in_full_although_a_reviewer_has_occupied_its_reference(gateway):
+    name = "Cosimo Vardelune"
+    gateway.bank.import_name(name)
+    incoming = gateway.announce(name)
+    block_cents(gateway, gateway.account, [gateway.scenario.digest(incoming.raw)])
+    gateway.scenario.seal("received", incoming.raw)
+    gateway.work()
+    assert gateway.read_blocked_minor(incoming.raw) == AMOUNT_MINOR
+
+
+@pytest.mark.parametrize(
+    ("name", "is_full"), [("Dagna Merovskel", True), ("Eskil Pravonde", False)]
+)
+def test_obstructed_freeze_uses_the_plain_reference(gateway, name, is_full):
+    bank, customer = gateway.bank, gateway.bank.customer()
+    bank.name(customer, name)
+    bank.publish(name)
+    case, hit = bank.find_hit(name)
+    block_cents(
+        gateway, customer, ALL_PLACES if is_full else [freeze_reference(bytes.fromhex(hit["id"]))]
+    )
+    bank.decide(name, "confirm_hit")
+    bank.enforce()
+    assert "accounts are frozen" in bank.sign_in().open(case).text
+    if is_full:
+        bank.decide(name, "clear_hit")
+        bank.enforce()
+        assert "Still restricted" in bank.sign_in().open(case).text
+
+
+def test_reading_freezes_or_one_block_visits_no_other_block(gateway):
+    def count_steps(snapshot):
+        driver, steps = snapshot.connection.connection.driver_connection, []
+        driver.set_progress_handler(lambda: steps.append(None), 1)
+        read_credit_freezes(snapshot, ALDER)
+        read_freezes(snapshot, ALDER)
+        viewer = Viewer("bank", participant=ALDER)
+        assert find_active_restrictions(snapshot, viewer, gateway.account.account, ALL_PLACES[:2])
+        driver.set_progress_handler(None, 0)
+        return len(steps)
+
+    gateway.harness.index_new_blocks()
+    before = gateway.run(gateway.harness.books.run_query(count_steps))
+    block_cents(gateway, gateway.account, [number.to_bytes(32) for number in range(100, 160)])
+    gateway.harness.index_new_blocks()
+    assert gateway.run(gateway.harness.books.run_query(count_steps)) < before + 60
