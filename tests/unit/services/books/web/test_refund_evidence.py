@@ -10,6 +10,7 @@ from sqlalchemy import select
 from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
 from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions.codec import decode_canonical
+from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.sync.gap_filler import GapFiller
 from tallystick.services.database.tables.screening import BLOCKED
 from tallystick.services.iso.messages.payment_status import Verdict
@@ -78,6 +79,21 @@ def test_refund_waits_for_the_books_although_no_restore_is_known(gateway):
     assert [resend(gateway, raw), resend(gateway, raw, height=0)] == ["RJCT", "PDNG"]
     gateway.ledger.seal()  # a reviewer could have blocked it again
     assert resend(gateway, raw) == "PDNG"
+
+
+def test_rejected_recalled_and_expired_payments_are_refunded_once_indexed(gateway):
+    rejected = prepare_payment(gateway, "Henrike Aldous", 60_00, options=0)
+    recalled, expired = (prepare_payment(gateway, "Henrike Aldous", 60_00) for _ in range(2))
+    payments = rejected, recalled, expired
+    gateway.scenario.seal("!unfunded queued waiting", *payments)
+    gateway.ledger.seal(
+        gateway.scenario.make_resolve(gateway.account, recalled, ResolveAction.CANCEL, 60_00)
+    )
+    gateway.harness.index_new_blocks()
+    assert [resend(gateway, raw) for raw in payments] == ["RJCT", "RJCT", "PDNG"]
+    pass_deadline(gateway)
+    gateway.harness.index_new_blocks()
+    assert resend(gateway, expired) == "RJCT"
 
 
 def test_accepting_a_gap_releases_no_payment_that_it_may_hide(gateway):
