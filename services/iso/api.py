@@ -47,7 +47,7 @@ from tallystick.services.iso import outbox_api
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.delivery.peer_client import PATH
 from tallystick.services.iso.delivery.responses import GatewayResponses
-from tallystick.services.iso.intake.file_intake import Intake
+from tallystick.services.iso.intake.file_intake import Intake, IntakeResult
 from tallystick.services.iso.intake.inbox import Inbox
 from tallystick.services.iso.messages.instant_terms import FINAL_WITHIN_S, is_time_critical
 from tallystick.services.iso.messages.payment_status import Verdict
@@ -195,7 +195,7 @@ async def _submit_messages(request: web.Request) -> web.StreamResponse:
             result = await parts.instant_intake.ingest_request(body, parent)
             answer_s = max(parts.answer_s, FINAL_WITHIN_S)
         else:
-            result = await parts.intake.ingest_request(body, parent, parts.worker.is_overloaded)
+            result = await _ingest_ordinary_request(parts, body, parent)
             answer_s = parts.answer_s
         if result.rejection is not None:
             refusal = await parts.answers.reject_file(
@@ -217,6 +217,18 @@ async def _submit_messages(request: web.Request) -> web.StreamResponse:
         return build_response(
             request, await _await_responses(parts, numbers, deadline_s - time.monotonic())
         )
+
+
+async def _ingest_ordinary_request(
+    parts: GatewayApiDependencies, body: bytes, traceparent: str
+) -> IntakeResult:
+    if parts.worker.is_overloaded:
+        return await parts.intake.ingest_request(body, traceparent, is_overloaded=True)
+    parts.worker.admission.arriving += 1
+    try:
+        return await parts.intake.ingest_request(body, traceparent)
+    finally:
+        parts.worker.admission.arriving -= 1
 
 
 @ROUTES.add(

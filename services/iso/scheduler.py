@@ -1,12 +1,13 @@
-"""Decides when the worker starts its next batch. It does no I/O and reads no clock.
+"""Decides which work the gateway does together, and when. It does no I/O and reads no clock.
 
 A batch has a fixed cost of about twenty payments, in both banks and the validators. Messages
 therefore collect while an earlier batch awaits its outcomes, so that batches grow with the load.
+The answers and envelopes of different banks are grouped, so that they share that cost.
 """
 
 import math
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from statistics import median_low
 from typing import Final, Generic, TypeVar
@@ -32,10 +33,27 @@ IN_PROGRESS_MAX: Final = 4 * ACTIVE_MAX
 """Maximum number of messages in a lane's batches, including the slow ones."""
 ADMITTED_MAX: Final = 2 * BATCH_SIZE
 """Number of requests' messages that await their first pass, at which new payments are refused."""
+ADMITTED_MIN: Final = BATCH_SIZE // 2
+"""The lowest that this limit falls on a slow machine. Smaller batches would lower the rate."""
+ESTIMATE_TTL_S: Final = 10.0
+"""How long a lowered limit lasts after the last first pass has ended."""
 WAIT_FACTOR: Final = 4
 """A batch delays the next for at most this multiple of the usual time from submission to outcome.
 That time grows with the load, but not with the response time of another bank's gateway.
 """
+SILENCE_S_MIN: Final = 0.03
+"""A group of answers closes once no bank has answered for this long, or for `SILENCE_SHARE` of the
+time that the answers have taken so far, which grows with the load.
+"""
+SILENCE_SHARE: Final = 0.3
+GROUP_WAIT_S_MAX: Final = 0.4
+"""The longest that a bank's answer waits for those of other banks."""
+DEADLINE_SHARE: Final = 0.05
+"""The share of an instant payment's remaining time that its answer may wait."""
+POLL_INTERVAL_S_MIN: Final = 0.1
+"""The shortest interval between two polls of one bank for the answers to offers."""
+POLLS_PER_S_MAX: Final = 100
+"""The rate of such polls over all banks."""
 
 T = TypeVar("T")
 
@@ -59,8 +77,6 @@ class Lane(Generic[T]):
         self.yield_until_s = -math.inf
         self.queue: dict[int, T] = {}
         """The messages that this instance has just stored, oldest first."""
-        self.admitted: set[int] = set()
-        """The messages of small requests whose first pass has not ended."""
         self.reserved: list[int] = []
         """Stored messages that other instances do not see yet, and that may be for this lane."""
         self.poll_s = poll_s
@@ -71,15 +87,8 @@ class Lane(Generic[T]):
         self._batches: list[_Batch] = []
         self._ledger_times_s = deque([0.1], maxlen=9)
 
-    @property
-    def is_overloaded(self) -> bool:
-        """Whether requests have brought more messages than the lane keeps up with."""
-        return len(self.admitted) >= ADMITTED_MAX
-
-    def add(self, messages: Mapping[int, T], is_request: bool = False) -> bool:
+    def add(self, messages: Mapping[int, T]) -> bool:
         """Queue stored messages. Return False if the queue is full, and they must be read later."""
-        if is_request:
-            self.admitted.update(messages)
         if has_room := len(self.queue) < ACTIVE_MAX:
             self.queue |= messages
         return has_room
@@ -114,13 +123,13 @@ class Lane(Generic[T]):
         self._batches.append(batch := _Batch(set(numbers), now_s))
         return {number: self.queue.pop(number) for number in batch.numbers & self.queue.keys()}
 
-    def record_progress(self, number: int, has_statuses: bool, now_s: float) -> bool:
-        """Record that a message's batch has statuses, or else that it now waits for the ledger.
+    def record_progress(self, numbers: Collection[int], has_statuses: bool, now_s: float) -> bool:
+        """Record that these messages' batch has statuses, or else that it now waits for the ledger.
 
         Returns whether these are its first outcomes, after which it delays no other batch.
         """
         for batch in self._batches:
-            if number not in batch.numbers or batch.has_outcomes:
+            if batch.has_outcomes or batch.numbers.isdisjoint(numbers):
                 continue
             if batch.submitted_s is None:
                 batch.submitted_s = None if has_statuses else now_s
@@ -132,7 +141,6 @@ class Lane(Generic[T]):
 
     def remove(self, numbers: set[int]) -> None:
         """Forget messages whose pass has ended, or that are left to the store."""
-        self.admitted -= numbers
         for number in numbers:
             self.queue.pop(number, None)
         for batch in self._batches:
@@ -147,6 +155,113 @@ class Lane(Generic[T]):
         """Return the messages of the batches that started before a time."""
         batches = (batch for batch in self._batches if batch.started_s < before_s)
         return [number for batch in batches for number in batch.numbers]
+
+
+class Admission:
+    """Limits the backlog of requests to what the gateway can answer before they time out.
+
+    A request that times out costs a PDNG and a resend, and frees its connection for a further
+    payment, so a longer backlog would lower the rate.
+    """
+
+    def __init__(self, target_s: float = math.inf) -> None:
+        """`target_s` is how long a request may wait for the end of its first pass."""
+        self._target_s = target_s
+        self.admitted_s: dict[int, float] = {}
+        """When each message of a small request was stored, until its first pass ends."""
+        self.arriving = 0
+        """The number of admitted requests that are still being stored."""
+        self._estimates = deque[float](maxlen=BATCH_SIZE)
+        self._limit = math.inf
+        self._limited_until_s = -math.inf
+
+    def is_overloaded(self, now_s: float) -> bool:
+        """Return whether to refuse new payments."""
+        limit = self._limit if now_s < self._limited_until_s else math.inf
+        backlog = len(self.admitted_s)
+        return backlog >= ADMITTED_MAX or backlog + self.arriving >= limit
+
+    def add(self, numbers: Iterable[int], now_s: float) -> None:
+        """Count the stored messages of a request."""
+        self.admitted_s.update(dict.fromkeys(numbers, now_s))
+
+    def remove(self, numbers: Iterable[int], now_s: float) -> None:
+        """Stop counting messages, and estimate from their waits which backlog meets the target.
+
+        By Little's law, the wait is proportional to the backlog. A short wait shows no limit, and
+        the median ignores the payments to a slow bank.
+        """
+        backlog = len(self.admitted_s)
+        for number in self.admitted_s.keys() & numbers:
+            load = (now_s - self.admitted_s.pop(number)) / self._target_s
+            self._estimates.append(backlog / load if load > 0.5 else math.inf)
+        if len(self.admitted_s) < backlog:
+            self._limit = max(ADMITTED_MIN, median_low(self._estimates))
+            self._limited_until_s = now_s + ESTIMATE_TTL_S
+
+
+class AnswerWindow:
+    """Decides when the answers to one batch go on to be signed, stored and submitted as a group.
+
+    Each bank is a source of answers. One that is late gets a later group.
+    """
+
+    def __init__(self, source_count: int, now_s: float) -> None:
+        self._source_count = source_count
+        self._started_s = now_s
+        self._silent_s = math.inf
+        self._latest_s = math.inf
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether every answer has arrived, and is in a closed group."""
+        return not self._source_count and self._latest_s == math.inf
+
+    def add_answer(self, now_s: float, remaining_s: float = math.inf) -> None:
+        """Add an answer to the open group. Its payments must settle within `remaining_s`."""
+        self._silent_s = now_s + max(SILENCE_S_MIN, SILENCE_SHARE * (now_s - self._started_s))
+        wait_s_max = min(GROUP_WAIT_S_MAX, DEADLINE_SHARE * remaining_s)
+        self._latest_s = min(self._latest_s, now_s + wait_s_max)
+
+    def end_source(self) -> None:
+        """Record that a source has given its last answer, or has failed."""
+        self._source_count -= 1
+
+    def compute_close_s(self) -> float:
+        """Return when the open group closes if nothing else happens."""
+        return min(self._silent_s, self._latest_s) if self._source_count else -math.inf
+
+    def close_group(self) -> None:
+        """Start an empty group."""
+        self._silent_s = self._latest_s = math.inf
+
+
+def group_envelopes(
+    envelopes: Iterable[T], get_ids: Callable[[T], Collection[bytes]]
+) -> Iterator[list[T]]:
+    """Split received envelopes, in order, into groups of about one batch that can share a commit.
+
+    Each bank chooses its own message ids, so an envelope that repeats one starts the next group.
+    """
+    group: list[T] = []
+    group_ids = set[bytes]()
+    for envelope in envelopes:
+        ids = get_ids(envelope)
+        if len(group_ids) >= BATCH_SIZE or not group_ids.isdisjoint(ids):
+            yield group
+            group, group_ids = [], set()
+        group.append(envelope)
+        group_ids.update(ids)
+    if group:
+        yield group
+
+
+def compute_poll_delay_s(bank_count: int, remaining_s: float) -> float:
+    """Return the pause before a bank is polled again, while `bank_count` banks have open offers.
+
+    `remaining_s` is the time until the first of this bank's offers expires.
+    """
+    return max(POLL_INTERVAL_S_MIN, min(bank_count / POLLS_PER_S_MAX, remaining_s / 4))
 
 
 def _count_messages(batches: Iterable[_Batch]) -> int:

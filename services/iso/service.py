@@ -337,7 +337,7 @@ def _build_worker(
         database, vault, processor, attempts, responses, inquiries, unix_ms, shared_account
     )
     parts = replace(parts, has_urgent_lane=config.instant, refunds=processor.refunds)
-    return GatewayWorker(parts, config.open_after_s * 1_000)
+    return GatewayWorker(parts, config.open_after_s * 1_000, config.answer_s)
 
 
 async def _start_intakes(

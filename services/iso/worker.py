@@ -40,7 +40,7 @@ from tallystick.services.iso.payment.payment_attempts import (
 )
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
-from tallystick.services.iso.scheduler import BATCH_SIZE, SLOW_BATCH_S, YIELD_S, Lane
+from tallystick.services.iso.scheduler import BATCH_SIZE, SLOW_BATCH_S, YIELD_S, Admission, Lane
 from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import CallBatcher
@@ -101,9 +101,9 @@ class WorkerDependencies:
 class GatewayWorker:
     """The gateway's main loop, which pays or answers each due message."""
 
-    def __init__(self, parts: WorkerDependencies, open_after_ms: int) -> None:
+    def __init__(self, parts: WorkerDependencies, open_after_ms: int, answer_s: int = 0) -> None:
         """Set up the worker. A payment that has no outcome after `open_after_ms` is reported as
-        PDNG.
+        PDNG, and a request waits `answer_s` for it.
         """
         self._parts = parts
         self._open_after_ms = open_after_ms
@@ -114,6 +114,7 @@ class GatewayWorker:
         self._status_requests = Lane[PaymentWithRow](wait_s_max, 0.0, is_shared=True)
         self._lanes = self._urgent, self._ordinary, self._status_requests
         """Each lane yields to those before it."""
+        self.admission = Admission(0.8 * max(answer_s, SLOW_BATCH_S))
         self._wakeups = {lane: asyncio.Event() for lane in self._lanes}
         report_groups = partial(report_pending_groups, parts.answers, parts.vault)
         self._pending_reports = CallBatcher(report_groups, BATCH_SIZE)
@@ -141,7 +142,7 @@ class GatewayWorker:
     @property
     def is_overloaded(self) -> bool:
         """Whether requests have brought more messages than the worker keeps up with."""
-        return self._ordinary.is_overloaded
+        return self.admission.is_overloaded(time.monotonic())
 
     def wake(self, reserved: Sequence[int] = (), lane: Lane[PaymentWithRow] | None = None) -> None:
         """Wake the worker because messages in the store are due.
@@ -166,7 +167,9 @@ class GatewayWorker:
                 by_lane[lane][row.number] = row, message
         for lane, messages in by_lane.items():
             self._wakeups[lane].set()
-            if not lane.add(messages, is_request and lane is self._ordinary):
+            if is_request and lane is self._ordinary:
+                self.admission.add(messages, time.monotonic())
+            if not lane.add(messages):
                 self.wake(list(messages), lane)
         if result.new and not result.messages:
             self.wake(result.numbers)
@@ -224,8 +227,14 @@ class GatewayWorker:
                 if rows := await parts.answers.list_open_messages(numbers):
                     await asyncio.sleep(FIRST_RECHECK_MS / 1_000)
                     await self._process_batch(await parts.answers.list_open_messages(numbers))
-        lane.remove(set(numbers))
-        self._wakeups[lane].set()
+        self._release_messages(set(numbers))
+
+    def _release_messages(self, numbers: set[int]) -> None:
+        """Stop counting messages, even if the rest of their batch waits for a slow bank."""
+        self.admission.remove(numbers, time.monotonic())
+        for lane, wakeup in self._wakeups.items():
+            lane.remove(numbers)
+            wakeup.set()
 
     async def _select_batch(self, lane: Lane[PaymentWithRow]) -> list[message_store.MessageRow]:
         """Return the next messages. New ones skip the store unless older ones may be due there."""
@@ -235,12 +244,12 @@ class GatewayWorker:
         if is_recent and not (is_poll_due or self._is_impaired):
             return fresh
         lane.poll_s = time.monotonic() + POLL_INTERVAL_S
-        waiting = lane.admitted | lane.queue.keys()
+        waiting = lane.queue.keys() | (self.admission.admitted_s if lane is self._ordinary else ())
         count = _get_batch_size(lane)
         rows = await self._read_due_messages(lane)
         lane.has_backlog = len(rows) >= count or bool(lane.reserved)
         if not lane.has_backlog:  # another instance took the others, or a later poll finds them
-            lane.remove(waiting.difference(lane.list_running(), (row.number for row in rows)))
+            self._release_messages(waiting - {*self._list_running(), *(row.number for row in rows)})
         return rows
 
     def begin_draining(self) -> None:
@@ -442,7 +451,9 @@ class GatewayWorker:
     async def _send_outcomes(self, updates: Sequence[StatusUpdate]) -> None:
         """Send the final statuses and BLCK among these."""
         parts = self._parts
-        await parts.answers.send_final_statuses([item for item in updates if item[2].is_final])
+        if final := [item for item in updates if item[2].is_final]:
+            await parts.answers.send_final_statuses(final)
+            self._release_messages({row.number for row, _, _ in final})
         if parts.refunds and (blocked := [item for item in updates if item[2].status == BLOCKED]):
             await parts.answers.send_blocked_statuses(blocked)
             rows, now_ms = [row for row, _, _ in blocked], parts.now_ms()
@@ -479,7 +490,7 @@ class GatewayWorker:
         async with aclosing(parts.processor.pay(list(payments.values()))) as reports:
             async for verdicts in reports:
                 for lane, wakeup in self._wakeups.items():
-                    if lane.record_progress(next(iter(payments)), bool(verdicts), time.monotonic()):
+                    if lane.record_progress(payments, bool(verdicts), time.monotonic()):
                         wakeup.set()
                 latest_statuses |= verdicts
                 outcomes = []

@@ -28,7 +28,7 @@ Directory = Callable[[ReadSnapshot, Collection[str]], Mapping[str, AccountId]]
 
 def find_account_mismatches(
     snapshot: ReadSnapshot,
-    sender: int,
+    senders: Mapping[bytes, int],
     own_bank: int,
     payments: Iterable[tuple[AnnouncedPayment, Message]],
     directory: Directory,
@@ -36,7 +36,7 @@ def find_account_mismatches(
     """Return a rejection for each payment whose accounts do not match its message.
 
     A payment must go from an account of the sending bank to the account at this bank that its
-    message names.
+    message names. `senders` has the sending bank by payment id.
     """
     payments = list(payments)
     marks = [_get_payee_identifier(message) for _, message in payments]
@@ -56,7 +56,7 @@ def find_account_mismatches(
     }
     rejections = {}
     for (announced, _), mark in zip(payments, marks, strict=True):
-        error = _find_bank_error(sender, own_bank, announced, banks)
+        error = _find_bank_error(senders[announced.payment], own_bank, announced, banks)
         if error is None and mark is not None:
             error = _find_payee_error(announced.payee, directory_accounts.get(mark), own_accounts)
         if error is not None:
@@ -66,12 +66,12 @@ def find_account_mismatches(
 
 def find_foreign_instructions(
     snapshot: ReadSnapshot,
-    sender: int,
+    senders: Mapping[bytes, int],
     own_agent: Agent | None,
     payments: Iterable[tuple[AnnouncedPayment, Message]],
     directory: Directory,
 ) -> dict[bytes, RejectedMessage]:
-    """Return a rejection for each payment whose instructing agent is another bank than `sender`.
+    """Return a rejection for each payment whose instructing agent is not its sender.
 
     The receiving hub would book the payment against that bank. Only the last hop is checked: the
     debtor's agent and earlier agents differ from the sender in a correspondent payment.
@@ -85,15 +85,20 @@ def find_foreign_instructions(
     accounts = directory(snapshot, {mark for group in marks.values() for mark in group if mark})
     banks = _read_account_banks(snapshot, set(accounts.values()))
 
-    def is_foreign(agent: Agent) -> bool:
+    def is_foreign(agent: Agent, sender: int) -> bool:
         branch, head_office, member = (accounts.get(mark) for mark in marks[agent])
         owners = {banks.get(account) for account in (branch or head_office, member) if account}
         is_unlisted_self = is_same_bank(agent, own_agent) and not branch
         return bool(owners - {sender, None} or is_unlisted_self)
 
-    text = f"the receiving bank knows InstgAgt as another bank than the sender, bank {sender}"
-    foreign = set(filter(is_foreign, marks))
-    return {id_: build_rejection(id_, "AGNT", text) for id_ in agents if agents[id_] in foreign}
+    text = "the receiving bank knows InstgAgt as another bank than the sender, bank"
+    claims = {id_: (agent, senders[id_]) for id_, agent in agents.items()}
+    foreign = {claim for claim in set(claims.values()) if is_foreign(*claim)}
+    return {
+        id_: build_rejection(id_, "AGNT", f"{text} {senders[id_]}")
+        for id_, claim in claims.items()
+        if claim in foreign
+    }
 
 
 def _list_agent_identifiers(agent: Agent) -> list[str]:

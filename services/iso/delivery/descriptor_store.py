@@ -5,8 +5,9 @@ address must be approved by an operator (`tallystick iso trust`) before anything
 Otherwise any bank could make this gateway connect to an arbitrary host.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
+from typing import Final
 
 from sqlalchemy import Connection, insert, select, update
 
@@ -15,14 +16,18 @@ from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.database.tables.interbank import HUB_CARDS
-from tallystick.services.iso.delivery.root_keys import RootKeySource
+from tallystick.services.iso.delivery.root_keys import RootKeys, RootKeySource
 from tallystick.services.iso.interbank.gateway_descriptor import (
     CARD,
     GatewayDescriptor,
     verify_descriptor,
 )
+from tallystick.services.iso.store.call_batcher import SharedLookup
 from tallystick.services.sql.connections import Database
 from tallystick.services.sql.statements import read_rows
+
+SHARED_READS_MAX: Final = 250
+"""Maximum number of concurrent lookups that share one query."""
 
 
 class DescriptorStore:
@@ -39,13 +44,18 @@ class DescriptorStore:
         self.digester = digester
         self.roots = roots
         self._clock_ms = clock_ms
+        self._rows = SharedLookup(self._fetch_rows, SHARED_READS_MAX)
+        self._verified: dict[int, tuple[GatewayDescriptor, RootKeys]] = {}
+        """Each bank's last valid descriptor, with the keys that it was verified against."""
 
     async def check(self, card: GatewayDescriptor) -> None:
         """Raise `Refused` unless a descriptor is signed by the current keys of its bank's root
         account.
         """
-        keys, threshold = await self.roots.fetch_root_keys(card.bank)
-        verify_descriptor(card, self.digester, keys, threshold, self._clock_ms())
+        root = await self.roots.fetch_root_keys(card.bank)
+        if self._verified.get(card.bank) != (card, root):
+            verify_descriptor(card, self.digester, root.keys, root.threshold, self._clock_ms())
+            self._verified[card.bank] = card, root
 
     async def trust(self, card: GatewayDescriptor) -> None:
         """Store a descriptor that an operator has supplied, and approve its address.
@@ -63,7 +73,7 @@ class DescriptorStore:
             Refused: The descriptor is invalid or older than the stored one.
         """
         await self.check(card)
-        stored = await self._database.read(_read_descriptor, card.bank)
+        stored = _decode_row(await self._rows.get(card.bank))
         if stored is None or stored[0].made_ms != card.made_ms:
             await self._database.write_durably(_store_descriptor, card, False)
 
@@ -73,7 +83,7 @@ class DescriptorStore:
         Raises:
             Refused: NOT_FOUND if there is no descriptor or its address has not been approved.
         """
-        stored = await self._database.read(_read_descriptor, bank)
+        stored = _decode_row(await self._rows.get(bank))
         if stored is None:
             raise Refused(
                 RejectReason.NOT_FOUND,
@@ -90,17 +100,25 @@ class DescriptorStore:
         await self.check(card)
         return card
 
+    async def _fetch_rows(self, banks: Sequence[int]) -> dict[int, tuple[bytes, str]]:
+        return await self._database.read(_read_descriptors, banks)
 
-def _read_descriptor(connection: Connection, bank: int) -> tuple[GatewayDescriptor, str] | None:
-    rows = read_rows(connection, HUB_CARDS, ("bank", "card", "url"), [bank])
-    return (CARD.decode(rows[0].card), rows[0].url) if rows else None
+
+def _read_descriptors(connection: Connection, banks: Sequence[int]) -> dict[int, tuple[bytes, str]]:
+    """Return each bank's encoded descriptor and approved address."""
+    rows = read_rows(connection, HUB_CARDS, ("bank", "card", "url"), banks)
+    return {row.bank: (row.card, row.url) for row in rows}
+
+
+def _decode_row(row: tuple[bytes, str] | None) -> tuple[GatewayDescriptor, str] | None:
+    return None if row is None else (CARD.decode(row[0]), row[1])
 
 
 def _store_descriptor(connection: Connection, card: GatewayDescriptor, approve_url: bool) -> None:
     """Store a descriptor, replacing the bank's older one."""
     is_of_bank = HUB_CARDS.c.bank == card.bank
     connection.execute(select(HUB_CARDS.c.bank).where(is_of_bank).with_for_update())
-    existing = _read_descriptor(connection, card.bank)
+    existing = _decode_row(_read_descriptors(connection, [card.bank]).get(card.bank))
     url = card.url if approve_url else ""
     if existing is not None:
         stored, stored_url = existing

@@ -29,12 +29,12 @@ from tallystick.services.iso.interbank.envelope import OFFER, OFFER_POLL, Batch,
 from tallystick.services.iso.interbank.reply_kinds import ReplyKind
 from tallystick.services.iso.messages import instant_terms
 from tallystick.services.iso.messages.payment_status import BANK_UNREACHABLE, DUPLICATE_UETR
+from tallystick.services.iso.scheduler import compute_poll_delay_s
 from tallystick.services.iso.store.interbank_store import Row
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.runtime.retries import sleep_unless_stopped
 from tallystick.services.sql.connections import Database
 
-POLL_INTERVAL_S: Final = 0.1
 ROUND_S_MAX: Final = 7.0
 """Time after which every offer in an envelope has expired."""
 POLLED_MAX: Final = 10_000
@@ -112,7 +112,9 @@ class OfferSender(InterbankSender):
                     item.reply = reply
                     if item.is_answered:
                         item.has_answer.set()
-            await sleep_unless_stopped(POLL_INTERVAL_S, peer.has_new_offer)
+            bank_count = sum(bool(other.offers) for other in self._peers.values())
+            delay_s = compute_poll_delay_s(bank_count, offers[0].remaining_s)
+            await sleep_unless_stopped(delay_s, peer.has_new_offer)
 
     async def _send_batch(self, bank: int, batch: Batch, contents: SentContents) -> SendResults:
         """Send a poll in place of each message that the other bank has stored."""

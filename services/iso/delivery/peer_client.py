@@ -118,8 +118,9 @@ class GatewayClient:
     def _get_session(self, *, is_hedge: bool) -> aiohttp.ClientSession:
         if is_hedge not in self._sessions:
             self._sessions[is_hedge] = aiohttp.ClientSession(
+                # Under a total limit, banks that hang could take the others' connections.
                 connector=aiohttp.TCPConnector(
-                    limit_per_host=16 if is_hedge else 4, force_close=is_hedge
+                    limit=0, limit_per_host=16 if is_hedge else 4, force_close=is_hedge
                 ),
                 cookie_jar=aiohttp.DummyCookieJar(),
                 trust_env=False,

@@ -82,17 +82,18 @@ class ReceivedOffers:
     def check(
         self,
         snapshot: ReadSnapshot,
-        sender: int,
+        senders: Mapping[bytes, int],
         payments: Sequence[tuple[AnnouncedPayment, Message]],
         deadlines_ms: Mapping[bytes, int],
         accepted_ms: AcceptanceTimes,
     ) -> tuple[list[Offer], Rejections]:
-        """Return the offers to store for an envelope's valid payments, and the rejections.
+        """Return the offers to store for valid payments, and the rejections.
 
-        `deadlines_ms` has the announced deadline of each payment that came as an offer.
+        `senders` has the sending bank of each payment, and `deadlines_ms` the announced deadline of
+        each that came as an offer.
         """
         messages = {
-            Key(Side.RECEIVED, sender, item.payment): (item, message)
+            Key(Side.RECEIVED, senders[item.payment], item.payment): (item, message)
             for item, message in payments
             if self.is_enabled or item.payment in deadlines_ms or instant_terms.is_instant(message)
         }
@@ -111,7 +112,7 @@ class ReceivedOffers:
             elif key in plain and key not in known:
                 if offer := self._rebuild_offer(snapshot, key, item, message, accepted_ms):
                     offers[key] = offer
-                elif self._may_repeat_rejected_offer(snapshot.connection, sender, message):
+                elif self._may_repeat_rejected_offer(snapshot.connection, key.bank, message):
                     verdicts[key] = instant_terms.TOO_OLD
             elif key.id not in deadlines_ms:
                 continue
@@ -150,12 +151,11 @@ class ReceivedOffers:
             await self.outbox.flush("offers")
 
     def read_answers(
-        self, connection: Connection, sender: int, ids: Collection[bytes]
+        self, connection: Connection, keys: Collection[Key]
     ) -> tuple[list[Row], dict[Key, int], Rejections]:
         """Return the messages of the offers that may be acknowledged, when the hub accepted them,
         and the others' replies.
         """
-        keys = [Key(Side.RECEIVED, sender, id_) for id_ in ids]
         verdicts, accepted = dict.fromkeys(keys, _DEFERRED), {}
         for key, offer in offer_store.fetch_offers(connection, keys).items():
             verdicts[key] = Verdict(PENDING, None, AWAITS_ANSWER)

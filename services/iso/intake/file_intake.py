@@ -38,6 +38,7 @@ from tallystick.services.iso.intake.duplicates import (
     reused_id_error,
 )
 from tallystick.services.iso.intake.legacy_orders import LegacyOrders, index_legacy_orders
+from tallystick.services.iso.intake.overload import guess_payment_id
 from tallystick.services.iso.intake.validation import FileValidator
 from tallystick.services.iso.messages.data_subjects import referenced_uetrs
 from tallystick.services.iso.messages.file_rejection import FileRejection
@@ -48,7 +49,7 @@ from tallystick.services.iso.messages.message_ids import (
 )
 from tallystick.services.iso.messages.status_requests import is_status_request
 from tallystick.services.iso.store import message_store, store_ownership
-from tallystick.services.iso.store.call_batcher import CallBatcher
+from tallystick.services.iso.store.call_batcher import CallBatcher, SharedLookup
 from tallystick.services.iso.store.order_files import is_summary
 from tallystick.services.iso.store.original_payments import read_original_subjects
 from tallystick.services.iso.store.stored_messages import NewMessage, encrypt_messages
@@ -145,6 +146,7 @@ class Intake:
         self._zone = zone
         self._lock = asyncio.Lock()
         self._requests = CallBatcher(self.ingest_small_files, SMALL_FILES_MAX, pause_s_max=0.03)
+        self._stored_numbers = SharedLookup(self._find_numbers, SMALL_FILES_MAX, pause_s_max=0.1)
 
     async def begin(self) -> None:
         """At startup, delete the messages of abandoned files, and index the payment orders that
@@ -167,11 +169,20 @@ class Intake:
         """
         if len(body) > SMALL_FILE_BYTES_MAX:
             result = await self.ingest_file([body], is_request=True, traceparent=traceparent)
+        elif is_overloaded and await self._is_new_transfer(body):
+            raise Refused(RejectReason.OVERLOADED, OVERLOADED_TEXT)
         else:
             result = await self._requests.submit(Upload(body, traceparent, is_overloaded))
         if result.rejection and self.screen_refused:
             await self.screen_refused([body])
         return result
+
+    async def _is_new_transfer(self, body: bytes) -> bool:
+        id_ = guess_payment_id(body)
+        return id_ is not None and not await self._stored_numbers.get_many(list_attempt_ids(id_))
+
+    async def _find_numbers(self, keys: Sequence[bytes]) -> dict[bytes, int]:
+        return await self._database.read(message_store.find_numbers, keys)
 
     async def ingest_small_files(
         self, uploads: Sequence[Upload]
@@ -208,7 +219,7 @@ class Intake:
         }
         if not keys:
             return {}
-        stored = await self._database.read(message_store.find_numbers, [*chain(*keys.values())])
+        stored = await self._find_numbers([*chain(*keys.values())])
         new = (index for index in keys if stored.keys().isdisjoint(keys[index]))
         return {index: Refused(RejectReason.OVERLOADED, OVERLOADED_TEXT) for index in new}
 
@@ -345,7 +356,7 @@ class Intake:
             repeated = _list_duplicate_numbers(resolved)
             result.repeated += repeated[: REPEATED_MAX - len(result.repeated)]
             if keys := self._list_copied_keys(resolved)[: REPEATED_MAX - len(result.copies)]:
-                numbers = await self._database.read(message_store.find_numbers, keys)
+                numbers = await self._find_numbers(keys)
                 result.copies += [numbers[key] for key in keys if key in numbers]
             result.has_status_requests |= any(map(is_status_request, batch))
             total += count

@@ -92,11 +92,16 @@ class ApprovalStage:
                 rejections[payment.row.number] = ledger_rejection_status(refusal.reason)
         return rejections
 
-    async def request(self, bank: int, routed: Sequence[RoutedPayment]) -> None:
+    async def request(self, routed: Sequence[RoutedPayment]) -> None:
         """Sign payments with a commitment to their messages, and list them for approval."""
         approvals = self.approvals
-        delivered_ids = [payment.row.key for payment in routed if payment.root != ZERO]
-        sent = await approvals.read_sent_messages(bank, delivered_ids)
+        delivered_ids = defaultdict[int, list[bytes]](list)
+        for payment in routed:
+            if payment.root != ZERO:
+                delivered_ids[payment.route.bank].append(payment.row.key)
+        sent = {}
+        for bank, ids in delivered_ids.items():
+            sent.update(await approvals.read_sent_messages(bank, ids))
         committed, messages = [], []
         for payment in routed:
             message = commit_to_message(payment.row, payment.message, sent.get(payment.row.key))

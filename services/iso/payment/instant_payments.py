@@ -5,7 +5,7 @@ only decides when to send that marker. The transaction that takes the id decides
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 
@@ -16,9 +16,10 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.iso.delivery.offer_sender import OfferSender
-from tallystick.services.iso.delivery.sender import DeliveryFailure, SendResults
+from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tallystick.services.iso.messages import instant_terms
 from tallystick.services.iso.metrics import GatewayMetrics
+from tallystick.services.iso.payment.answer_groups import Answers, AnswerSource
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, Report, StatusesByMessage
 from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
@@ -69,29 +70,17 @@ class InstantPayments:
                 elapsed_s = max(0, now_ms - row.came_ms) / 1_000
                 self.metrics.instant_s.labels(verdict.status).observe(elapsed_s)
 
-    async def offer(
-        self,
-        payer: bytes,
-        payments: Sequence[RoutedPayment],
-        proceed: Callable[[list[RoutedPayment], SendResults], Coroutine[object, object, None]],
-    ) -> None:
-        """Offer payments to one bank, and `proceed` with each as soon as it has its answer."""
+    async def offer(self, payer: bytes, payments: Sequence[RoutedPayment]) -> AnswerSource:
+        """Offer payments to one bank, and yield each as soon as it has its answer."""
         by_id = {payment.row.key: payment for payment in payments}
         if self.sender is None:
             failure = DeliveryFailure("CNOR", "An instant payment requires hand_over = true.")
-            await proceed(list(payments), dict.fromkeys(by_id, failure))
+            yield Answers(list(payments), dict.fromkeys(by_id, failure))
             return
         outbound = [payment.to_outbound(payer, payment.message) for payment in payments]
-        tasks = []
-        try:
-            async with aclosing(self.sender.offer(payments[0].route.bank, outbound)) as answers:
-                async for results in answers:
-                    answered = [payment for id_, payment in by_id.items() if id_ in results]
-                    tasks.append(asyncio.create_task(proceed(answered, results)))
-            await asyncio.gather(*tasks)
-        finally:
-            for task in tasks:
-                task.cancel()
+        async with aclosing(self.sender.offer(payments[0].route.bank, outbound)) as answers:
+            async for results in answers:
+                yield Answers([by_id[id_] for id_ in results], results)
 
     async def submit(
         self,

@@ -11,7 +11,7 @@ signed bytes are in the database.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Coroutine, Mapping, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 from datetime import tzinfo
@@ -35,6 +35,12 @@ from tallystick.services.iso.messages.payment_status import (
     Verdict,
     gateway_rejection_status,
     ledger_rejection_status,
+)
+from tallystick.services.iso.payment.answer_groups import (
+    AnswerCollector,
+    Answers,
+    AnswerSource,
+    run_concurrently,
 )
 from tallystick.services.iso.payment.approval_requests import PaymentApprovals, status_for_approval
 from tallystick.services.iso.payment.approval_stage import ApprovalStage
@@ -265,15 +271,12 @@ class PaymentProcessor:
         by_bank = await self._approval_stage.apply(routed, approvals, refusals)
         reports = asyncio.Queue[StatusesByMessage | None]()
         report = reports.put_nowait
-        # Each bank's payments proceed on their own, so a slow bank delays no others.
-        jobs = [
-            self._send_payments_to_bank(bank, bank_payments, lookup_ms, report)
-            for bank, bank_payments in by_bank.items()
-        ]
+        answers = AnswerCollector(self._list_answer_sources(by_bank), self._wallet.now_ms)
+        jobs = [answers.run(partial(self._sign_and_submit, lookup_ms, report))]
         jobs.append(self._report_unpaid([*stopped, *refusals, *plan.refusals], lookup_ms, report))
         jobs.append(self._ledger.instant.submit(self._submitter, signed, report))
         jobs.append(self._lost.recover(on_ledger, lookups))
-        task = asyncio.create_task(_run_concurrently(jobs))
+        task = asyncio.create_task(run_concurrently(jobs))
         task.add_done_callback(lambda _: reports.put_nowait(None))
         try:
             while (verdicts := await reports.get()) is not None:
@@ -406,42 +409,35 @@ class PaymentProcessor:
         )
         report(await self.statuses.resolve_statuses([item for item, _ in plan.refusals], lookups))
 
-    async def _send_payments_to_bank(
-        self, bank: int, routed: Sequence[RoutedPayment], lookup_ms: int, report: Report
-    ) -> None:
-        """Send or offer new payments to one bank, and then sign and submit them."""
-        proceed = partial(self._sign_and_submit, bank, lookup_ms, report)
-        instant, is_foreign = self._ledger.instant, bank != self._own_bank
-        instant.warn_if_disabled(routed)
-        offers = [item for item in routed if is_foreign and item.terms.deadline_ms]
-        others = [item for item in routed if not (is_foreign and item.terms.deadline_ms)]
+    def _list_answer_sources(
+        self, by_bank: Mapping[int, Sequence[RoutedPayment]]
+    ) -> list[AnswerSource]:
+        """Return the calls that send or offer new payments to each bank."""
+        instant, sources = self._ledger.instant, []
+        for bank, routed in by_bank.items():
+            instant.warn_if_disabled(routed)
+            is_foreign = bank != self._own_bank
+            if offers := [item for item in routed if is_foreign and item.terms.deadline_ms]:
+                sources.append(instant.offer(self._wallet.account, offers))
+            if others := [item for item in routed if not (is_foreign and item.terms.deadline_ms)]:
+                sources.append(self._send_messages(bank, others))
+        return sources
 
-        async def send_messages() -> None:
-            ready, stopped = await self._ledger.returns.reserve_all(others)
-            results: SendResults = {}
-            unsent = [payment for payment in ready if not payment.approval]
-            if self._sender is not None and is_foreign and unsent:
-                deliveries = await self._deliver_messages(self._sender, bank, unsent)
-                results = dict(zip((item.row.key for item in unsent), deliveries, strict=True))
-            await proceed(ready, results, *stopped)
+    async def _send_messages(self, bank: int, routed: Sequence[RoutedPayment]) -> AnswerSource:
+        ready, stopped = await self._ledger.returns.reserve_all(routed)
+        results: SendResults = {}
+        unsent = [payment for payment in ready if not payment.approval]
+        if self._sender is not None and bank != self._own_bank and unsent:
+            deliveries = await self._deliver_messages(self._sender, bank, unsent)
+            results = dict(zip((item.row.key for item in unsent), deliveries, strict=True))
+        yield Answers(ready, results, list(stopped))
 
-        jobs = [instant.offer(self._wallet.account, offers, proceed)] if offers else []
-        await _run_concurrently([*jobs, send_messages()])
-
-    async def _sign_and_submit(
-        self,
-        bank: int,
-        lookup_ms: int,
-        report: Report,
-        ready: Sequence[RoutedPayment],
-        results: SendResults,
-        *blocked: tuple[PaymentWithRow, Verdict],
-    ) -> None:
-        """Sign, store and submit payments, given the `results` of sending their messages.
+    async def _sign_and_submit(self, lookup_ms: int, report: Report, answers: Answers) -> None:
+        """Sign, store and submit payments, given the results of sending their messages.
 
         One that needs approval is only signed. The other steps follow its approval.
         """
-        stopped: list[Obstructed] = list(blocked)
+        ready, results, stopped = answers.payments, answers.results, answers.stopped
         delivered, failed, postponed_ids = [], [], []
         for payment in ready:
             result = results.get(payment.row.key)
@@ -467,14 +463,14 @@ class PaymentProcessor:
             payable = [payment for payment in payable if payment.row.number not in refused]
             await self._screening.wait_for_large_batch(keys)
         if large := [payment for payment in delivered if payment.needs_approval]:
-            await self._approval_stage.request(bank, large)
+            await self._approval_stage.request(large)
             stopped += [((payment.row, payment.message), AWAITS_APPROVAL) for payment in large]
         transactions = [signed[payment.row.number] for payment in payable]
         stored = [
             (replace(payment.row, signed=transaction.raw), payment.message)
             for payment, transaction in zip(payable, transactions, strict=True)
         ]
-        await _run_concurrently(
+        await run_concurrently(
             [
                 self._report_unpaid(stopped, lookup_ms, report),
                 self._ledger.instant.submit(self._submitter, stored, report, transactions),
@@ -507,13 +503,6 @@ class PaymentProcessor:
         names = {int(bank.id): bank.name for bank in self._wallet.banks}
         if refusals := list_open_refusals(failed, results, self._writer.agent, names):
             await self._database.write(record_refusals, refusals)
-
-
-async def _run_concurrently(jobs: Sequence[Coroutine[object, object, None]]) -> None:
-    """Run jobs concurrently until all finish, then raise the first error, if any."""
-    for result in await asyncio.gather(*jobs, return_exceptions=True):
-        if isinstance(result, BaseException):
-            raise result
 
 
 def _is_instructing_agent(message: Message, writer: RespondingBank) -> bool:

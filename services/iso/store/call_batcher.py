@@ -67,10 +67,13 @@ class SharedLookup(Generic[Item, Result]):
     """A lookup by keys whose concurrent calls share one call of `look_up`."""
 
     def __init__(
-        self, look_up: Callable[[Sequence[Item]], Awaitable[Mapping[Item, Result]]], size_max: int
+        self,
+        look_up: Callable[[Sequence[Item]], Awaitable[Mapping[Item, Result]]],
+        size_max: int,
+        pause_s_max: float = 0.0,
     ) -> None:
         self._look_up = look_up
-        self._batcher = CallBatcher(self._look_up_together, size_max)
+        self._batcher = CallBatcher(self._look_up_together, size_max, pause_s_max)
 
     async def get(self, key: Item) -> Result | None:
         """Return the value of a key, or None if it has none."""

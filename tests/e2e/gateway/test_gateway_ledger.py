@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from structlog.testing import capture_logs
@@ -27,11 +27,12 @@ from tallystick.network.transport.https_client import HttpsClient, pinned_tls_co
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.iso import scheduler
 from tallystick.services.iso.commands import open_gateway_admin
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.http_client import download_outbox
 from tallystick.services.iso.messages.payment_status import RECALLED
-from tallystick.services.iso.payment import books_progress
+from tallystick.services.iso.payment import books_progress, payment_processor
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.payment_routes import Route
 from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
@@ -627,6 +628,27 @@ async def test_unresponsive_bank_does_not_delay_other_payments(gateway_dir, uetr
         assert await parts.answers.wait_for_final_responses([other.number], 120)
         answered.set()
         assert await work_task == ["ACSC", "ACSC"]
+
+
+async def test_payments_to_several_banks_share_a_commit_and_a_block(gateway_dir, monkeypatch):
+    class StaggeredInterbankSender:
+        async def hand_over(self, bank, payments):
+            await asyncio.sleep(bank / 100)  # the banks answer one after the other
+            return [build_evidence(bank, payment, b"\1" * 32) for payment in payments]
+
+    for name in "SILENCE_S_MIN", "GROUP_WAIT_S_MAX":
+        monkeypatch.setattr(scheduler, name, 3_600)
+    async with run_gateway(gateway_dir) as gateway:
+        parts, wallet = gateway.gateway.worker._parts, gateway.gateway.monitor.wallet
+        parts.processor._sender = StaggeredInterbankSender()
+        bics = {str(uuid.uuid4()): bic for bic in ("BANKFRPP", "BANKITMM", "BANKESMM") * 2}
+        await gateway.take(*(build_message(id_).replace("BANKFRPP", bics[id_]) for id_ in bics))
+        store = Mock(wraps=payment_processor.store_signed)
+        monkeypatch.setattr(payment_processor, "store_signed", store)
+        assert await gateway.process_messages() == ["ACSC"] * 6
+        ids = [derive_payment_id("pacs.008", uetr) for uetr in bics]
+        heights = {(await wallet.fetch_outcome(wallet.account, id_)).height for id_ in ids}
+        assert (store.call_count, len(heights)) == (1, 1)
 
 
 async def test_second_gateway_cannot_use_same_store(net, gateway_dir, tmp_path):

@@ -249,7 +249,7 @@ async def test_new_request_needs_no_claim_until_its_reservation_is_about_to_end(
     second.now_ms = first.now_ms = first.now_ms + worker.CLAIM_MS
     assert len(await second.worker._select_batch(second.worker._ordinary)) == 1
     assert await first.worker._select_batch(first.worker._ordinary) == []
-    assert (first.worker._ordinary.queue, first.worker._ordinary.admitted) == ({}, set())
+    assert (first.worker._ordinary.queue, first.worker.admission.admitted_s) == ({}, {})
 
 
 async def test_impaired_or_draining_instance_leaves_messages_to_the_other(instances):

@@ -54,7 +54,7 @@ async def test_five_times_the_capacity_keeps_the_rate_and_costs_one_read(gateway
         with count_work(gateway.database, gateway.vault) as work:
             errors = await post_together(gateway, [next(texts) for _ in range(4 * CAPACITY)])
         assert {error.reason for error in errors} == {RejectReason.OVERLOADED}
-        assert work.counts == {"thread jobs": 2, "reads": 1, "statements": 1}, work.describe()
+        assert work.counts == {"thread jobs": 1, "reads": 1, "statements": 1}, work.describe()
         assert (await gateway.database.read(message_store.read_backlog))[0] == CAPACITY
         rows = await gateway.worker._select_batch(gateway.worker._ordinary)
         await gateway.worker._run_batch(gateway.worker._ordinary, rows, {})
@@ -178,3 +178,17 @@ async def test_backlog_runs_in_fewer_and_smaller_batches_after_an_urgent_payment
             assert [size for size, _ in running] == sizes
             for _, status in running:
                 status.set_result(SETTLED)
+
+
+async def test_finished_payments_make_room_while_their_batch_waits_for_a_slow_bank(gateway):
+    async def pay(payments):
+        slow, *others = (row.number for row, _ in payments)
+        yield dict.fromkeys(others, SETTLED)
+        observed.append((gateway.worker.is_overloaded, lane.list_running() == [slow]))
+
+    gateway.payments.pay, lane, observed = pay, gateway.worker._ordinary, []
+    await post_together(gateway, map(payment_xml, make_uetrs(CAPACITY)))
+    assert gateway.worker.is_overloaded
+    parsed = lane.start(list(lane.queue), 0.0)
+    await gateway.worker._run_batch(lane, [row for row, _ in parsed.values()], parsed)
+    assert observed == [(False, True)]

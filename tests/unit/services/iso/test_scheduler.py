@@ -7,7 +7,7 @@ from statistics import median
 import pytest
 
 from tallystick.services.iso import scheduler
-from tallystick.services.iso.scheduler import BATCH_SIZE, Lane
+from tallystick.services.iso.scheduler import BATCH_SIZE, Admission, Lane
 
 STEP_S, BATCH_S, PAYMENT_S = 0.01, 0.08, 0.004
 PEAK_PER_S = BATCH_SIZE / (BATCH_S + BATCH_SIZE * PAYMENT_S)
@@ -19,15 +19,17 @@ class Run:
     latencies_s: list = field(default_factory=list)
 
 
-def simulate(per_s, seconds=30, slowdown=1, peer_s=0.0):
+def simulate(per_s, seconds=30, slowdown=1, peer_s=0.0, target_s=1_000):
     """Offer payments. A batch waits `peer_s`, and is submitted after half of its work."""
     lane, run, batches, offered = Lane(), Run(), [], 0
+    admission = Admission(target_s)
     for step in range(int(seconds / STEP_S)):
         now_s = step * STEP_S
         while offered <= now_s * per_s:
             offered += 1
-            if not lane.is_overloaded:
-                assert lane.add({offered: now_s}, is_request=True)
+            if not admission.is_overloaded(now_s):
+                admission.add([offered], now_s)
+                assert lane.add({offered: now_s})
         while lane.compute_start_s(now_s) <= now_s:
             arrivals = lane.start(islice(lane.queue, BATCH_SIZE), now_s)
             run.waits_s += [now_s - came_s for came_s in arrivals.values()]
@@ -38,10 +40,11 @@ def simulate(per_s, seconds=30, slowdown=1, peer_s=0.0):
             cost_s = slowdown * (BATCH_S + PAYMENT_S * len(arrivals))
             batch["done"] += STEP_S / len(working) / cost_s
             if batch["done"] >= 0.5:
-                lane.record_progress(next(iter(arrivals)), batch["done"] >= 1, now_s)
+                lane.record_progress(arrivals, batch["done"] >= 1, now_s)
             if batch["done"] >= 1:
                 run.latencies_s += [now_s - came_s for came_s in arrivals.values()]
                 lane.remove(set(arrivals))
+                admission.remove(arrivals, now_s)
                 batches.remove(batch)
     return run
 
@@ -81,3 +84,36 @@ def test_backlog_fills_the_lane_up_to_its_limits():
     assert counts == [1, 2, 3, 4, 4, 4]
     assert lane.add(dict.fromkeys(range(-scheduler.ACTIVE_MAX, 0)))
     assert not lane.add({10_000: None})
+
+
+@pytest.mark.parametrize("slowdown", [1, 2, 3])
+def test_overload_is_refused_before_requests_time_out(slowdown):
+    run = simulate(5 * PEAK_PER_S / slowdown, 60, slowdown, target_s=4)
+    assert len(run.latencies_s) > 0.8 * 60 * PEAK_PER_S / slowdown
+    assert median(run.latencies_s[-1_500:]) < 5
+
+
+@pytest.mark.parametrize(("slow_count", "is_limited"), [(10, False), (90, True)])
+def test_backlog_limit_falls_only_while_most_payments_are_slow(slow_count, is_limited):
+    admission = Admission(target_s=4)
+    admission.add(range(100), 0)
+    admission.remove(range(slow_count, 100), 0.2)
+    admission.remove(range(slow_count), 6)
+    admission.add(range(scheduler.ADMITTED_MIN - 1), 6)
+    assert not admission.is_overloaded(6)
+    admission.arriving = 1
+    assert admission.is_overloaded(6) == is_limited
+    assert not admission.is_overloaded(6 + scheduler.ESTIMATE_TTL_S)
+
+
+def test_group_of_envelopes_ends_at_a_repeated_id_or_a_full_batch():
+    full = range(10, 9 + BATCH_SIZE)
+    groups = scheduler.group_envelopes([[1], [2], [1], full, [3]], set)
+    assert list(groups) == [[[1], [2]], [[1], full], [[3]]]
+
+
+@pytest.mark.parametrize(
+    ("bank_count", "remaining_s", "delay_s"), [(1, 7, 0.1), (30, 7, 0.3), (30, 0.2, 0.1)]
+)
+def test_polls_slow_down_with_more_banks_unless_time_is_short(bank_count, remaining_s, delay_s):
+    assert scheduler.compute_poll_delay_s(bank_count, remaining_s) == delay_s

@@ -6,6 +6,7 @@ import pytest
 from sqlalchemy import update
 
 from tallystick.services.database.tables.interbank import OFFERS
+from tallystick.services.iso.delivery.envelope_store import EnvelopeStore
 from tallystick.services.iso.delivery.lost_messages import RETRY_MS, SAVE_INTERVAL_MS
 from tallystick.services.iso.delivery.peer_client import GatewayUnavailable
 from tallystick.services.iso.delivery.sender import DeliveryFailure
@@ -101,13 +102,13 @@ async def test_proof_wins_against_an_earlier_snapshot_of_delivery(banks):
 
 
 async def test_plain_copy_that_races_with_its_offer_gets_no_acknowledgement(banks, monkeypatch):
-    payment, store_messages = Payment(banks), banks[1].receiver._store_messages
+    payment, store_messages = Payment(banks), EnvelopeStore._store_messages
 
     async def store_after_offer(*args):
-        monkeypatch.setattr(payment.birch.receiver, "_store_messages", store_messages)
+        monkeypatch.setattr(EnvelopeStore, "_store_messages", store_messages)
         await payment.offer()
         return await store_messages(*args)
 
-    monkeypatch.setattr(payment.birch.receiver, "_store_messages", store_after_offer)
+    monkeypatch.setattr(EnvelopeStore, "_store_messages", store_after_offer)
     (reply,) = await payment.alder.sender.hand_over(BIRCH, [payment.outbound])
     assert isinstance(reply, DeliveryFailure)

@@ -265,7 +265,7 @@ async def test_instructing_agent_must_not_be_another_bank(fake_ledger, tmp_path,
         for number, message in enumerate(messages, 1)
     ]
     async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
-        birch.receiver._own_agent = Agent("BANKFRPPXXX", None, None, None, None)
+        birch.receiver._store.own_agent = Agent("BANKFRPPXXX", None, None, None, None)
         birch.directory = dict.fromkeys(("ALDRDEFF", "BANKDEFF100"), payer.account)
         birch.directory |= dict.fromkeys(("BANKDEFF", "DEBLZ/37040044"), third.account)
         results = await alder.sender.hand_over(BIRCH, payments)

@@ -64,11 +64,11 @@ class PayeeStages:
     def __init__(self, alder, birch, channel):
         self.alder, self.birch, self.ledger = alder, birch, birch.fake_ledger
         self.payer, self.payee = map(self.ledger.get_root_holder, (ALDER, BIRCH))
-        birch.receiver._directory = partial(service._read_payee_accounts, birch.vault, BIRCH)
+        birch.receiver._store.directory = partial(service._read_payee_accounts, birch.vault, BIRCH)
         folder, clock = birch.folder if channel == "folder" else None, lambda: self.ledger.now_ms
         self.outbox = Outbox(birch.database, clock, folder)
         self.delivery = InboundDelivery(
-            birch.books, birch.vault, self.outbox, WRITER, pytest.fail, birch.receiver._gate, clock
+            birch.books, birch.vault, self.outbox, WRITER, pytest.fail, birch.offers.gate, clock
         )
         stored = StoredMessages(birch.vault, BIRCH, self.payee.account)
         reporter = Reporter(birch.books, BIRCH, WRITER, UTC, stored)
