@@ -29,6 +29,7 @@ BENCHES = {
     "id-history": ("id_history:main", "disk, lookup and payment cost with millions of stored ids"),
     "iso": ("iso:main", "an ISO 20022 gateway's throughput and memory"),
     "end-to-end": ("end_to_end:main", "single, screened ISO 20022 payments between two banks"),
+    "many-banks": ("many_banks.main:main", "one bank with thirty counterparties, and its scaling"),
     "failover": ("failover:main", "the pause that a hub sees when a service instance is lost"),
     "screened": ("screened:main", "throughput of concurrent payers, with and without screening"),
     "signers": ("signers:main", "cost of keys in SoftHSM, compared with keys in files"),

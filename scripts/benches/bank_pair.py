@@ -47,7 +47,7 @@ class BankPair:
 def run_minimal_banks(folder: Path, options: argparse.Namespace) -> Iterator[BankPair]:
     """Run banks that pay from their root accounts, on validators that do not prune."""
     with (
-        _run_databases(BANKS if options.postgres else ()) as (urls, database_pids),
+        run_databases(BANKS if options.postgres else ()) as (urls, database_pids),
         screened_network.run_validators(folder, options.members, options.confidential) as network,
     ):
         names = screened_network.write_sanctions_list(folder, options.names)
@@ -75,7 +75,7 @@ def run_minimal_banks(folder: Path, options: argparse.Namespace) -> Iterator[Ban
 
 
 @contextmanager
-def _run_databases(banks: Sequence[str]) -> Iterator[tuple[dict[str, str], dict[str, int]]]:
+def run_databases(banks: Sequence[str]) -> Iterator[tuple[dict[str, str], dict[str, int]]]:
     """Run a PostgreSQL server for each bank. Yield their URLs by bank, and their process ids."""
     urls, pids = {}, {}
     with TemporaryDirectory(prefix="tallystick-postgres-") as parent, ExitStack() as servers:

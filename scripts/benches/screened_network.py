@@ -14,7 +14,7 @@ from benches.runner import Result
 from benches.screening import generate_names
 from localnet import process_usage
 from localnet.errors import ScriptError
-from localnet.gateway import LocalGateway
+from localnet.gateway import BICS, LocalGateway
 from localnet.network import LocalNetwork, find_free_ports, run_tallystick, tallystick_command
 from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.common.clock import unix_ms
@@ -30,12 +30,14 @@ LIST_FILE = "sanctions.csv"
 
 
 @contextmanager
-def run_validators(folder: Path, members: int, confidential: bool) -> Iterator[LocalNetwork]:
+def run_validators(
+    folder: Path, members: int, confidential: bool, banks: int = 4
+) -> Iterator[LocalNetwork]:
     """Run a network at the latest protocol level. Each of `BANKS` gets settings for its own books:
     feed books on a confidential network, and otherwise a shard.
     """
     base_port = find_free_ports(2 * members + 20)
-    plan = NetworkPlan(folder, members=members, base_port=base_port, confidential=confidential)
+    plan = NetworkPlan(folder, members, banks, base_port=base_port, confidential=confidential)
     create_network(plan, unix_ms())
     network = LocalNetwork(folder)
     document = network.document | {"books": []}
@@ -86,10 +88,16 @@ class BenchBank:
 
     @classmethod
     def create(
-        cls, network: LocalNetwork, name: str, database: str = "", is_instant: bool = False
+        cls,
+        network: LocalNetwork,
+        name: str,
+        database: str = "",
+        is_instant: bool = False,
+        bics: Mapping[str, str] = BICS,
     ) -> "BenchBank":
         """Write the bank's settings, and start its books service."""
         gateway = LocalGateway(network, name, books_template=network.folder / BANK_BOOKS / name)
+        gateway.bics = bics
         gateway.create_config(database)
         settings = 'payment_id = "uetr"\n' + ("instant = true\n" if is_instant else "")
         gateway.config.write_text(settings + gateway.config.read_text())

@@ -4,7 +4,7 @@ import asyncio
 import signal
 import tomllib
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from localnet.bulk_client import TransactionFactory, load_root_signer
@@ -60,6 +60,8 @@ class LocalGateway:
     port: int = 0
     books_template: Path | None = None
     """The folder of the books service whose settings are copied, if not the network's own."""
+    bics: Mapping[str, str] = field(default_factory=lambda: BICS)
+    """The banks in its payee directory."""
 
     @property
     def certificate(self) -> Path:
@@ -117,7 +119,7 @@ class LocalGateway:
         bank_ids = self.network.bank_ids
         banks = [
             build_payee(name, terms.root_account(ParticipantId(bank_ids[name])), bic=bic)
-            for name, bic in BICS.items()
+            for name, bic in self.bics.items()
             if name in bank_ids
         ]
         try:

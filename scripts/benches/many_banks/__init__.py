@@ -1,0 +1,1 @@
+"""The benchmark of one real bank with many counterparties."""
