@@ -28,9 +28,9 @@ from tallystick.services.iso.delivery.pending_reports import (
 )
 from tallystick.services.iso.delivery.responses import GatewayResponses, StatusUpdate
 from tallystick.services.iso.inquiries.responder import InquiryResponder
+from tallystick.services.iso.intake.batch_contents import read_batch
 from tallystick.services.iso.intake.file_intake import IntakeResult
 from tallystick.services.iso.messages import instant_terms
-from tallystick.services.iso.messages.message_ids import is_payment_message, list_message_keys
 from tallystick.services.iso.messages.payment_log import log_retry
 from tallystick.services.iso.messages.payment_status import BLOCKED, PENDING, Verdict
 from tallystick.services.iso.messages.status_requests import is_status_request
@@ -374,45 +374,16 @@ class GatewayWorker:
     async def _dispatch_messages(
         self, rows: Sequence[message_store.MessageRow], parsed: Mapping[int, PaymentWithRow] = {}
     ) -> None:
-        parts = self._parts
-        messages: dict[int, Message | None] = {}
-        for row in rows:
-            stored, known = parsed.get(row.number, (row, None))
-            if known is not None and stored.sealed == row.sealed and is_payment_message(known):
-                messages[row.number] = known
-        if unread := [row for row in rows if row.number not in messages]:
-            pairs = await asyncio.to_thread(message_store.decrypt_intact_rows, parts.vault, unread)
-            messages |= {row.number: message for row, message in pairs}
-        decrypted = [(row, messages[row.number]) for row in rows if row.number in messages]
-        if corrupt := [row for row in rows if row.number not in messages]:
-            await self._report_corrupt(corrupt)
-        no_response: list[int] = []
-        payments: dict[int, PaymentWithRow] = {}
-        inquiries: list[PaymentWithRow] = []
-        conflicting: list[PaymentWithRow] = []
-        for row, message in decrypted:
-            # A data subject was erased, or this is a whole pain.001, whose orders are answered.
-            if message is None or message.content is None:
-                no_response.append(row.number)
-            elif not is_payment_message(message):
-                inquiries.append((row, message))
-            elif row.key not in list_message_keys(message):
-                conflicting.append((row, message))
-            else:
-                payments[row.number] = row, message
-        if unreadable_ids := [row.key.hex() for row, message in decrypted if message is None]:
-            log.error(
-                "messages cannot be decrypted and will get no response; resend them",
-                count=len(unreadable_ids),
-                payments=unreadable_ids,
-            )
-        await parts.answers.complete_without_response(no_response)
-        if inquiries:  # first, so that a recall finds its payment unsigned
-            await self._handle_inquiries(inquiries)
-        if payments:
-            await self._process_payments(payments)
-        if conflicting:
-            await self._assign_attempts(conflicting, {})
+        batch = await read_batch(self._parts.vault, rows, parsed)
+        if batch.corrupt:
+            await self._report_corrupt(batch.corrupt)
+        await self._parts.answers.complete_without_response(batch.unanswerable)
+        if batch.inquiries:  # first, so that a recall finds its payment unsigned
+            await self._handle_inquiries(batch.inquiries)
+        if batch.payments:
+            await self._process_payments(batch.payments)
+        if batch.conflicting:
+            await self._assign_attempts(batch.conflicting, {})
 
     async def _report_corrupt(self, rows: Sequence[message_store.MessageRow]) -> None:
         """Answer corrupt messages. They stay open, and raise the alert until they are resent."""
