@@ -84,6 +84,7 @@ nav:
       - guides/investigate-cases.md
       - guides/aml-controls.md
       - guides/manage-liquidity.md
+      - guides/rtgs-funding.md
       - guides/monitoring-rules.md
       - guides/fraud-scoring.md
       - guides/data-subject-requests.md

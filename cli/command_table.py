@@ -35,6 +35,8 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
             FRAUD,
             subcommands={
                 "certify": Entry("sandbox.certify:certify"),
+                "fund": Entry("sandbox.rtgs:fund"),
+                "close-day": Entry("sandbox.rtgs:close_day"),
                 "example-hub": Entry("sandbox.example_hub:print_example_hub"),
             },
         ),
@@ -277,6 +279,11 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
             "Publish payments from the books database to Kafka as CloudEvents.",
             extra=EVENTS,
             subcommands={"install": Entry("systemd.commands:install_relay")},
+        ),
+        "reserve": Entry(
+            "reserve.commands:app",
+            "Back an asset with an account in an RTGS, and verify reserve statements.",
+            subcommands={"install": Entry("systemd.commands:install_reserve")},
         ),
         "web3": Entry(
             "web3.commands:web3_app",

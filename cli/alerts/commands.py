@@ -48,6 +48,10 @@ def write_alarms(
             help="HOST:PORT of a fraud service to monitor (`listen` in fraud.toml). Can be repeated."
         ),
     ] = None,
+    reserve: Annotated[
+        list[str] | None,
+        typer.Option(help="HOST:PORT of a reserve service to monitor. Can be repeated."),
+    ] = None,
     web3: Annotated[
         list[str] | None,
         typer.Option(help="HOST:PORT of a web3 server to monitor. Can be repeated."),
@@ -81,6 +85,7 @@ def write_alarms(
         alertmanager=alertmanager,
         relays=tuple(relay or ()),
         frauds=tuple(fraud or ()),
+        reserves=tuple(reserve or ()),
         web3_servers=tuple(web3 or ()),
         hubs=tuple(gateway or ()),
         only=tuple(only or ()),

@@ -142,6 +142,20 @@ def install_relay(
     install_units([build_relay_service(load_config(config), config, name)], only_print, as_json)
 
 
+def install_reserve(
+    config: Annotated[Path, typer.Option("--config", help="Path to reserve.toml.")],
+    name: Name = "",
+    only_print: Print = False,
+    as_json: Json = False,
+) -> None:
+    """Install the reserve service as a systemd service with its own system user. Requires root."""
+    from tallystick.deploy.systemd.service_requirements import build_reserve_service
+    from tallystick.services.reserve.config import load_config
+
+    require_root(only_print)
+    install_units([build_reserve_service(load_config(config), config, name)], only_print, as_json)
+
+
 def install_hub(
     config: Annotated[Path, typer.Option("--config", help="Path to the gateway's iso.toml.")],
     name: Name = "",

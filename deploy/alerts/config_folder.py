@@ -52,6 +52,8 @@ class MonitoringOptions:
     alertmanager: str = "127.0.0.1:9093"
     relays: tuple[str, ...] = ()
     """HOST:PORT of each relay. Relays are not listed in network.json."""
+    reserves: tuple[str, ...] = ()
+    """HOST:PORT of each reserve service."""
     web3_servers: tuple[str, ...] = ()
     """HOST:PORT of each `tallystick web3 run` server, which uses the books service's
     certificate.
@@ -100,6 +102,7 @@ def write_monitoring_config(
     http_targets = (
         *_build_http_targets("relay", options.relays),
         *_build_http_targets("fraud", options.frauds),
+        *_build_http_targets("reserve", options.reserves),
     )
     web3_servers = _build_books_certificate_targets("web3", options.web3_servers, tls_targets)
     gateways = _build_books_certificate_targets("hub", options.hubs, tls_targets)
@@ -153,7 +156,7 @@ def _build_books_certificate_targets(
 
 def _check_addresses(options: MonitoringOptions) -> None:
     others = (*options.relays, *options.frauds, *options.web3_servers, *options.hubs)
-    for address in (options.alertmanager, *others):
+    for address in (options.alertmanager, *options.reserves, *others):
         if not _ADDRESS.fullmatch(address):
             raise OperationalError(f"{address!r} is not HOST:PORT")
     if options.webhook and not _URL.fullmatch(options.webhook):

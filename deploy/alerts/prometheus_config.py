@@ -18,6 +18,7 @@ from tallystick.deploy.alerts.fraud_alerts import FRAUD_ALARMS
 from tallystick.deploy.alerts.gateway_alerts import HUB_ALARMS
 from tallystick.deploy.alerts.node_alerts import NODE_ALARMS
 from tallystick.deploy.alerts.relay_alerts import RELAY_ALARMS
+from tallystick.deploy.alerts.reserve_alerts import RESERVE_ALERTS
 from tallystick.deploy.alerts.yaml_writer import Value, to_yaml
 
 ALERTS: Final = (
@@ -26,6 +27,7 @@ ALERTS: Final = (
     *RELAY_ALARMS,
     *HUB_ALARMS,
     *FRAUD_ALARMS,
+    *RESERVE_ALERTS,
     *CAPACITY_ALERTS,
     *EXPIRY_ALERTS,
 )
@@ -55,6 +57,7 @@ INHIBIT_RULES: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     ("ObserverDown", ".+", ("network", "node")),
     ("BooksDown", ".+", ("network", "node")),
     ("RelayDown", ".+", ("network", "node")),
+    ("ReserveStopped", "ReserveTransferStuck|ReserveStatementMissing", ("network", "node")),
     ("HubDown", ".+", ("network", "node")),
     ("BooksDown|BooksBehind", "RelayWaits", ("network",)),
     ("FraudDown", ".+", ("network", "node")),

@@ -55,10 +55,13 @@ _IDENTITY_FILES: Final = ("genesis.json", "descriptor.json")
 _NESTED: Final = (
     "One of --to and --keys-to is inside the other, so its copy has the data and the keys."
 )
+_RTGS_ARCHIVE: Final = "reserve/messages/archive"
+"""It rebuilds the reserve service's database, and grows all day."""
 _COPIED: Final = (
     *("bank.toml", "setup-state.json", "network.json", "genesis.json", "founding.json"),
     *("party.json", "descriptor.json", "seed-replaced"),
     *("banks", "books", "fraud", "iso", "keys", "node", "profiles", "tokens"),
+    *("reserve/reserve.toml", _RTGS_ARCHIVE),
 )
 """What is copied from the bank's folder. Anything else may be a root key."""
 _SKIPPED: Final = (
@@ -223,7 +226,9 @@ def check_last_backup(folder: Path) -> Iterator[Finding]:
         contents = "books, gateway messages, keys" + (", ledger" if backup.ledger else "")
         yield ok_finding("backup", f"{subject} is intact: {contents}.")
     changed = [
-        name for name in _list_files(folder) if hash_file(folder / name) != backup.files.get(name)
+        name
+        for name in _list_files(folder)
+        if not name.startswith(_RTGS_ARCHIVE) and hash_file(folder / name) != backup.files.get(name)
     ]
     if changed:
         yield warning_finding("backup", f"Changed since the backup: {', '.join(changed)}.", remedy)

@@ -32,6 +32,10 @@ class BankFolder:
         return self.path / "iso" / "iso.toml"
 
     @property
+    def reserve_config(self) -> Path:
+        return self.path / "reserve" / "reserve.toml"
+
+    @property
     def approval_file(self) -> Path:
         """Holds the transactions of a set-up until all of them have settled."""
         return self.path / "setup-approval.json"

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import structs
 
+from tallystick.deploy.bank.reserve_setup import find_pinned_issuer
 from tallystick.deploy.bank.settings import to_login
 from tallystick.deploy.bank.setup_approval import Step, clear_volatile_fields
 from tallystick.deploy.bank.setup_context import SetupContext
@@ -127,6 +128,8 @@ class _Planner:
             if role == SETTLEMENT_ACCOUNT:
                 await self._plan_settlement_account(key, temporary_key, holders[role])
                 continue
+            if role == ISSUER and await self._plan_pinned_issuer(key, holders[role]):
+                continue
             account = await self._find_or_open(role, role, [key], [holders[role]])
             if role == ACCOUNT_OPENER and account.id == holders[role]:
                 self._opener = account
@@ -136,6 +139,20 @@ class _Planner:
         await self._plan_rules()
         await self._plan_limit_author()
         return LedgerPlan(self._steps, self._accounts, self._root)
+
+    async def _plan_pinned_issuer(self, key: bytes, holder: bytes) -> bool:
+        """Give the reserve service's account the current key. Return False if there is none."""
+        account = await self._fetch_account(find_pinned_issuer(self._context, holder))
+        if account is None:
+            return False
+        self._accounts[ISSUER] = account
+        if account.keys != (key,):
+            envelope = self._build_envelope(self._root)
+            change = tx_builder.build_replace_keys(
+                self._terms, holder=account.id, keys=[key], threshold=1, **envelope
+            )
+            self._add("Replace the key of the issuer account.", change, self._root)
+        return True
 
     async def _plan_settlement_account(self, key: bytes, temporary: bytes, holder: bytes) -> None:
         """Keep the role's holder whatever its keys are, because it has the bank's money."""

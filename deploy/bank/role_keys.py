@@ -15,7 +15,7 @@ from tallystick.deploy.bank.setup_context import Change, SetupContext, write_fil
 from tallystick.deploy.founding.party_folder import KeySigner
 from tallystick.network.pkcs11_session import TokenUri
 from tallystick.network.pkcs11_signing import SECP256K1, generate_token_key, has_token_key
-from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
+from tallystick.network.proofs.governance_records import ISSUER, SETTLEMENT_ACCOUNT
 from tallystick.services.iso.interbank.gateway_keys import add_key_pair
 from tallystick.wallet.keys.external import open_signer
 from tallystick.wallet.keys.signers import LocalSigner
@@ -33,23 +33,33 @@ class RoleKeys:
 
     def __init__(self, context: SetupContext, roles: Sequence[str]) -> None:
         self._context = context
-        self._token: TokenUri | None = None
+        self._tokens: dict[str, TokenUri] = {}
         self.signers: dict[str, KeySigner] = {role: LocalSigner.generate() for role in roles}
         self._missing = list(roles)
-        # One block for all roles, because each attempt with a wrong PIN counts against the token.
-        with context.file.checking("hsm"):
-            if context.settings.hsm:
-                self._token = _parse_token(context.settings.hsm, context.folder.path)
-                self._open_existing_keys()
-        if not context.settings.hsm:
-            self._open_existing_keys()
+        settings = context.settings
+        issuers = [ISSUER] if settings.issuer_hsm and ISSUER in roles else []
+        self._open_keys("hsm", settings.hsm, [role for role in roles if role not in issuers])
+        self._open_keys("issuer_hsm", settings.issuer_hsm, issuers)
 
-    def _open_existing_keys(self) -> None:
-        for role in self.signers:
-            if self._token is None:
+    def _open_keys(self, setting: str, token_text: str, roles: Sequence[str]) -> None:
+        if not token_text:
+            self._open_existing_keys(roles)
+            return
+        # One block for all roles, because each attempt with a wrong PIN counts against the token.
+        with self._context.file.checking(setting):
+            token = _parse_token(token_text, self._context.folder.path)
+            pin_files = {other.pin_file for other in self._tokens.values()}
+            if token.pin_file is not None and token.pin_file in pin_files:
+                raise OperationalError("needs its own token and PIN file")
+            self._tokens |= dict.fromkeys(roles, token)
+            self._open_existing_keys(roles)
+
+    def _open_existing_keys(self, roles: Sequence[str]) -> None:
+        for role in roles:
+            if role not in self._tokens:
                 signer = self.open_key_file(role)
             else:
-                uri = self._locate_in_token(self._token, role)
+                uri = self._locate_in_token(role)
                 signer = open_signer(uri.to_portable_uri()) if has_token_key(uri) else None
             if signer is not None:
                 self.signers[role] = signer
@@ -64,7 +74,10 @@ class RoleKeys:
 
         changes = []
         if self._missing:
-            place = "in the HSM" if self._token else "as files"
+            places = {
+                "in the HSM" if role in self._tokens else "as files" for role in self._missing
+            }
+            place = " and ".join(sorted(places))
             names = ", ".join(map(_name_key, self._missing))
             changes.append(Change(f"Create keys {place}: {names}.", self._create_missing_keys))
         if not descriptor_keys.exists():
@@ -74,18 +87,18 @@ class RoleKeys:
 
     def _create_missing_keys(self) -> None:
         for role in self._missing:
-            if self._token is None:
+            if role not in self._tokens:
                 self.signers[role] = self.create_key_file(role)
             else:
-                uri = self._locate_in_token(self._token, role)
+                uri = self._locate_in_token(role)
                 generate_token_key(uri, SECP256K1)
                 self.signers[role] = open_signer(uri.to_portable_uri())
         self._missing = []
 
     def locate(self, role: str, prefix: str = "") -> tuple[str, str | None]:
         """Return a role's `keystore` and password file as settings. Paths start with `prefix`."""
-        if self._token is not None:
-            return self._locate_in_token(self._token, role).to_portable_uri(), None
+        if role in self._tokens:
+            return self._locate_in_token(role).to_portable_uri(), None
         keystore = prefix + self._context.folder.keystore(role).stem
         return f"{keystore}.json", f"{keystore}.password"
 
@@ -111,8 +124,8 @@ class RoleKeys:
         keystore.unlink(missing_ok=True)
         keystore.with_suffix(".password").unlink(missing_ok=True)
 
-    def _locate_in_token(self, token: TokenUri, role: str) -> TokenUri:
-        return replace(token, label=f"{self._context.party.name}-{_name_key(role)}")
+    def _locate_in_token(self, role: str) -> TokenUri:
+        return replace(self._tokens[role], label=f"{self._context.party.name}-{_name_key(role)}")
 
 
 def _name_key(role: str) -> str:

@@ -1,4 +1,4 @@
-"""Derives `books.toml`, `fraud.toml` and `iso.toml` from `bank.toml`."""
+"""Derives each service's settings file from `bank.toml`."""
 
 import os
 import re
@@ -14,6 +14,7 @@ from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank.layout import FRAUD_TOKEN, GATEWAY_TOKEN, HUB_TOKEN
 from tallystick.deploy.bank.ledger_plan import Account
 from tallystick.deploy.bank.monitoring_setup import plan_monitoring
+from tallystick.deploy.bank.reserve_setup import build_reserve_config
 from tallystick.deploy.bank.role_keys import RoleKeys
 from tallystick.deploy.bank.setup_context import Change, SetupContext, write_file
 from tallystick.deploy.founding.party_config import read_charter_time_zone, set_books_listed
@@ -24,9 +25,10 @@ from tallystick.deploy.settings_edits import (
     merge_values,
     read_text_and_values,
 )
-from tallystick.network.proofs.governance_records import ATTESTER, SETTLEMENT_ACCOUNT
+from tallystick.network.proofs.governance_records import ATTESTER, ISSUER, SETTLEMENT_ACCOUNT
 from tallystick.services.runtime.books_config import UNLISTED_BOOKS
 from tallystick.services.runtime.books_config import load_config as load_books
+from tallystick.wallet.core.reserve_statement import STATEMENTS_FOLDER
 
 SQLITE: Final = "sqlite:///"
 _LAUNCH_VALUES: Final = {"database": f"{SQLITE}books.sqlite"}
@@ -65,7 +67,7 @@ def plan_books_settings(context: SetupContext) -> tuple[list[Change], str]:
 def plan_service_settings(
     context: SetupContext, keys: RoleKeys, accounts: Mapping[str, Account]
 ) -> list[Change]:
-    """Return the changes of fraud.toml, the monitoring rules and iso.toml."""
+    """Return the changes of fraud.toml, the monitoring rules, iso.toml and reserve.toml."""
     folder, history = context.folder, context.state.settings
     monitoring = plan_monitoring(context, history.get(folder.fraud_config.name, {}))
     fraud = {**_build_fraud_settings(context, keys, accounts[ATTESTER]), **monitoring.generated}
@@ -75,7 +77,24 @@ def plan_service_settings(
         *_plan_file(context, folder.fraud_config, fraud, monitoring.written)[0],
         *monitoring.changes,
         *_plan_file(context, folder.gateway_config, gateway, written)[0],
+        *_plan_reserve_settings(context, keys, accounts),
     ]
+
+
+def _plan_reserve_settings(
+    context: SetupContext, keys: RoleKeys, accounts: Mapping[str, Account]
+) -> list[Change]:
+    reserve, path = context.settings.reserve, context.folder.reserve_config
+    if reserve is None:
+        return []
+    generated = build_reserve_config(context, reserve, keys, accounts[ISSUER].id)
+    changes, _ = _plan_file(context, path, generated, context.state.settings.get(path.name, {}))
+    if changes and path.exists():
+        context.warn("Restart the reserve service, which `bank run` does not run.")
+    statements = context.settings.exchange / STATEMENTS_FOLDER
+    if not statements.exists():  # the service's own umask would hide it from the other banks
+        changes.append(Change("", partial(statements.mkdir, parents=True, exist_ok=True)))
+    return changes
 
 
 def _build_fraud_settings(

@@ -32,6 +32,7 @@ from tallystick.services.iso.messages.customer_limits import (
     LimitTable,
     normalize_customer_limits,
 )
+from tallystick.services.reserve.config import ReserveSettings, iter_setting_errors
 from tallystick.wallet.core.change_file import FILE_BYTES_MAX, read_toml
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.tabular.amount_parser import infer_decimal_separator, normalize_amount
@@ -200,6 +201,10 @@ class BankSettings:
     """Whether the bank pays its hub's return of a payment to a customer's ledger account, although
     the customer keeps that money. Without `safe_refunds`, it always does.
     """
+    issuer_hsm: str = ""
+    """Like `hsm`, but only for the issuer's key. A bank with `hsm` and `[reserve]` needs it."""
+    reserve: ReserveSettings | None = None
+    """For an issuer: the RTGS account that backs its asset."""
 
     @property
     def account_signers(self) -> dict[str, str]:
@@ -232,6 +237,7 @@ class SettingsFile:
         self._check_people()
         self._check_four_eyes()
         self._check_instances()
+        self._check_reserve()
         if (settings.group_entries_until or date.max) < (settings.group_entries_from or date.max):
             self.report("group_entries_until", "requires a group_entries_from that is not later")
         if not self.settings.lists:
@@ -399,6 +405,24 @@ class SettingsFile:
                 )
             owners[to_login(name)] = "readers"
 
+    def _check_reserve(self) -> None:
+        settings = self.settings
+        if settings.reserve is None:
+            return
+        for error in iter_setting_errors(settings.reserve):
+            setting, _, message = error.partition(": ")
+            self.report(f"reserve.{setting}", message)
+        bic = settings.reserve.withdrawal_bic
+        if bic[:8] != settings.bic[:8] or bic == settings.bic:
+            self.report("reserve.withdrawal_bic", "must be your BIC with another branch code")
+        if not settings.safe_refunds or settings.fund_customer_returns:
+            problem = (
+                "must be true, without fund_customer_returns, or your hub could return a withdrawal"
+            )
+            self.report("safe_refunds", problem)
+        if settings.hsm and settings.issuer_hsm in ("", settings.hsm):
+            self.report("issuer_hsm", "name another token than `hsm`, or the gateway could issue")
+
     def _check_four_eyes(self) -> None:
         settings = self.settings
         for name in settings.payers:
@@ -497,7 +521,7 @@ def _normalize(document: dict[str, Any]) -> dict[str, Any]:
         document["name"] = re.sub(r"[\u00a0\u2000-\u200a\u202f\u3000]", " ", document["name"])
     if isinstance(document.get("gateway"), str):
         document["gateway"] = document["gateway"].strip().removeprefix("https://").rstrip("/")
-    for name in ("database", "hsm"):  # a type error would quote the value
+    for name in ("database", "hsm", "issuer_hsm"):  # a type error would quote the value
         if name in document:
             document[name] = str(document[name]).strip()
     return document

@@ -22,6 +22,7 @@ from tallystick.deploy.bank.instant_checks import SANCTIONS_WARNING
 from tallystick.deploy.bank.layout import BankFolder
 from tallystick.deploy.bank.ledger_plan import LedgerPlan, list_roles, plan_ledger
 from tallystick.deploy.bank.monitoring_setup import share_rules
+from tallystick.deploy.bank.reserve_setup import check_reserve
 from tallystick.deploy.bank.restored_folder import check_lost_revocations, plan_removed_people
 from tallystick.deploy.bank.role_keys import TEMPORARY, RoleKeys
 from tallystick.deploy.bank.settings import SettingsFile
@@ -114,6 +115,8 @@ async def _check_network(context: SetupContext) -> list[str]:
         await wallet.learn_assets()
         level = (await wallet.level()).level
         roles = await list_roles(context)
+        if context.settings.reserve is not None:
+            await check_reserve(context, context.settings.reserve)
     except WalletError as error:
         cause = error.message.rstrip(".")
         context.file.report("network", f"{cause}. Start the node with `network launch`.")

@@ -52,12 +52,13 @@ def build_bank_settings(
     }
 
 
-def format_toml(values: Mapping[str, object]) -> str:
-    """Format simple values, whose syntax is the same as in JSON, and one level of tables."""
+def format_toml(values: Mapping[str, object], prefix: str = "") -> str:
+    """Format simple values, whose syntax is the same as in JSON, and tables."""
     lines, tables = [], []
     for name, value in values.items():
         if isinstance(value, dict):
-            tables.append(f"\n[{name}]\n{format_toml(value)}")
+            header = prefix + name
+            tables.append(f"\n[{header}]\n{format_toml(value, header + '.')}")
         elif isinstance(value, list) and value and isinstance(value[0], dict):
             tables += [f"\n[[{name}]]\n{format_toml(row)}" for row in value]
         else:

@@ -16,7 +16,7 @@ from tallystick.common.address import HostPort
 from tallystick.common.atomic_files import LINKS_MAX
 from tallystick.common.errors import OperationalError
 from tallystick.common.key_source import ExternalKey, KeySource
-from tallystick.deploy.systemd.service_users import BOOKS_USER, USER
+from tallystick.deploy.systemd.service_users import BOOKS_USER, RESERVE_USER, USER
 from tallystick.deploy.systemd.unit_files import Service
 from tallystick.network.pkcs11_session import TokenUri
 from tallystick.node.config import NodeConfig
@@ -26,6 +26,7 @@ from tallystick.server.http.credential_store import KEY_CACHE_FOLDER
 from tallystick.services.iso.config import IsoConfig
 from tallystick.services.personal_data.key_location import key_database_url
 from tallystick.services.relay.config import RelayConfig
+from tallystick.services.reserve.config import ReserveConfig
 from tallystick.services.runtime.books_config import BooksConfig
 from tallystick.services.runtime.books_config import load_config as load_books
 
@@ -244,6 +245,27 @@ def build_relay_service(settings: RelayConfig, config: Path, name: str) -> Servi
         private=tuple(resolve_symlinks_safely(path) for path in secrets if path is not None),
         credentials=_list_url_files(books_settings, books_config),
         books_config=books_config,
+        ports=(_parse_listen_port(settings.listen),),
+        memory_mb=BOOKS_MEMORY_MB,
+    )
+
+
+def build_reserve_service(settings: ReserveConfig, config: Path, name: str) -> Service:
+    """Return the service definition of the reserve service, which shares no file with another."""
+    config = config.resolve()
+    secrets = (*list_key_files(settings.keystore, settings.password), settings.token)
+    writable_dirs = settings.data, settings.folder, settings.statements
+    return Service(
+        unit=unit_name(name or config.parent.name),
+        kind="reserve",
+        description=f"Tallystick reserve of {settings.asset}",
+        user=RESERVE_USER,
+        command=_build_run_command("reserve", config),
+        config=config,
+        code=installation_paths(),
+        writable=tuple(map(resolve_symlinks_safely, writable_dirs)),
+        private=tuple(map(resolve_symlinks_safely, secrets)),
+        uses_pkcs11=isinstance(settings.keystore, ExternalKey),
         ports=(_parse_listen_port(settings.listen),),
         memory_mb=BOOKS_MEMORY_MB,
     )

@@ -24,7 +24,10 @@ USER: Final = "tallystick"
 BOOKS_SUFFIX: Final = "-books"
 BOOKS_USER: Final = USER + BOOKS_SUFFIX
 """The user that runs the services exposed to browsers. It cannot read a node's keys."""
-_USER_NAME: Final = re.compile(rf"{USER}\d*({BOOKS_SUFFIX})?")
+RESERVE_SUFFIX: Final = "-reserve"
+RESERVE_USER: Final = USER + RESERVE_SUFFIX
+"""The user that runs the reserve service. No other service can read its key or its messages."""
+_USER_NAME: Final = re.compile(rf"{USER}\d*({BOOKS_SUFFIX}|{RESERVE_SUFFIX})?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,9 +79,7 @@ def _find_bank(config: Path) -> Path | None:
 
 def _list_prefixes(units: Sequence[InstalledUnit], bank: Path | None = None) -> set[str]:
     return {
-        unit.user.removesuffix(BOOKS_SUFFIX)
-        for unit in units
-        if bank in (None, _find_bank(unit.config))
+        unit.user.partition("-")[0] for unit in units if bank in (None, _find_bank(unit.config))
     }
 
 

@@ -24,8 +24,8 @@ class Service:
     unit: str
     """The unit name, without ".service"."""
     kind: str
-    """The `tallystick` command group that runs it: node, observer, books, web3, relay, iso or
-    fraud.
+    """The `tallystick` command group that runs it: node, observer, books, web3, relay, iso, fraud
+    or reserve.
     """
     description: str
     user: str

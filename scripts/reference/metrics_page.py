@@ -32,6 +32,11 @@ SECTIONS: Final = (
         "The relay exports these metrics on its `listen` address.",
     ),
     (
+        "Reserve service",
+        ("services/reserve",),
+        "The reserve service exports these metrics on its `listen` address.",
+    ),
+    (
         "Fraud service",
         ("services/fraud",),
         "The fraud service exports these metrics on its `listen` address.",

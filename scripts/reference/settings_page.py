@@ -17,6 +17,7 @@ from tallystick.node.config import NodeConfig
 from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.iso.config import IsoConfig
 from tallystick.services.relay.config import RelayConfig
+from tallystick.services.reserve.config import ReserveConfig
 from tallystick.services.runtime.books_config import BooksConfig
 
 FILES: Final[tuple[tuple[str, type, str], ...]] = (
@@ -26,6 +27,11 @@ FILES: Final[tuple[tuple[str, type, str], ...]] = (
     ("iso.toml", IsoConfig, "[The ISO 20022 gateway](../guides/iso20022-gateway.md)"),
     ("relay.toml", RelayConfig, "[The Kafka relay](../guides/kafka.md)"),
     ("fraud.toml", FraudConfig, "[The fraud scoring service](../guides/fraud-scoring.md)"),
+    (
+        "reserve.toml",
+        ReserveConfig,
+        "[The reserve service](../guides/rtgs-funding.md). It also has the settings of `[reserve]`.",
+    ),
 )
 
 INTRODUCTION: Final = """\
@@ -62,8 +68,12 @@ def _render_settings(config_class: Any) -> Iterator[str]:
     rows, nested = [], []
     for field in fields(config_class):
         hint, name = hints[field.name], field.name
+        if name not in config_class.__annotations__:  # It is listed with the base class.
+            continue
         if not field.compare:  # The loader records the file's own path in such a field.
             continue
+        if get_origin(hint) is UnionType and is_dataclass(get_args(hint)[0]):  # an optional table
+            hint = get_args(hint)[0]
         if is_dataclass(hint):
             nested += [f"### `[{name}]`", to_markdown(docstrings[name]), *_render_settings(hint)]
         elif get_origin(hint) is tuple and is_dataclass(row_class := get_args(hint)[0]):

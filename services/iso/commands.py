@@ -32,7 +32,6 @@ from tallystick.services.iso.config import IsoConfig
 from tallystick.services.iso.delivery.composition import open_descriptor_store
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.message_proofs import prove, prove_rejection
-from tallystick.services.iso.identity import open_configured_signer
 from tallystick.services.iso.interbank.gateway_descriptor import (
     CARD,
     GatewayDescriptor,
@@ -62,12 +61,13 @@ from tallystick.services.iso.store.unproven_messages import (
     list_unresolved_messages,
     record_resolution,
 )
-from tallystick.services.iso.token_file import TokenFile
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.services.runtime.books_config import BooksConfig
 from tallystick.services.runtime.books_config import load_config as load_books
 from tallystick.services.runtime.books_database import open_books
 from tallystick.services.runtime.command_migration import apply_pending_migrations
+from tallystick.services.runtime.service_wallet import open_configured_signer
+from tallystick.services.runtime.token_file import TokenFile
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.keys.external import ExternalSigner

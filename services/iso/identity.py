@@ -3,19 +3,13 @@
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
-from functools import partial
-from pathlib import Path
 from typing import Final, NamedTuple
 
 from tallystick.common.errors import OperationalError, require_present
-from tallystick.common.key_source import KeySource
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Denied, NotFound, WalletError
-from tallystick.wallet.keys.external import ExternalSigner, open_signer
-from tallystick.wallet.keys.signers import LocalSigner
-from tallystick.wallet.transport.secret_file import read_secret_text
 
 LOOKUP_S: Final = 10.0
 """How long the gateway waits for the ledger at startup and in each check of its credentials."""
@@ -26,14 +20,6 @@ class Identity(NamedTuple):
 
     bank: int
     account: AccountId
-
-
-def open_configured_signer(key: KeySource, password: Path | None) -> LocalSigner | ExternalSigner:
-    """Open the gateway's key. Raises `OperationalError` if it is unavailable."""
-    try:
-        return open_signer(key, partial(read_secret_text, password) if password else None)
-    except WalletError as error:
-        raise OperationalError(str(error)) from None
 
 
 async def resolve_identity(

@@ -1,32 +1,25 @@
 """Opens the gateway's connection to the ledger, for its process and for its commands."""
 
-from tallystick.common.errors import OperationalError
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.iso.config import IsoConfig
-from tallystick.services.iso.identity import open_configured_signer
 from tallystick.services.iso.payment.amounts import resolve_ledger_amount
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.other_accounts import OtherAccounts
 from tallystick.services.iso.screening.block_coverage import CoverageCheck
 from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.screening.screener import MessageScreening
-from tallystick.services.iso.token_file import TokenFile
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.runtime.books_config import BooksConfig
+from tallystick.services.runtime.service_wallet import open_service_wallet
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.errors import WalletError
-from tallystick.wallet.transport.network_file import NetworkFile
 
 
 def open_wallet(config: IsoConfig, books: BooksConfig) -> Wallet:
     """Return the wallet that signs the gateway's payments, or raise `OperationalError`."""
-    try:
-        network = NetworkFile.load(books.network)
-        signer = open_configured_signer(config.keystore, config.password)
-        return Wallet(network, signer, config.account or None, TokenFile(config.token))
-    except WalletError as error:
-        raise OperationalError(str(error)) from None
+    return open_service_wallet(
+        books.network, config.keystore, config.password, config.account, config.token
+    )
 
 
 def build_duplicate_check(

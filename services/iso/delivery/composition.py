@@ -29,9 +29,9 @@ from tallystick.services.iso.delivery.received_offers import ReceivedOffers
 from tallystick.services.iso.delivery.receiver import EnvelopeReceiver
 from tallystick.services.iso.delivery.root_keys import LedgerRootKeys
 from tallystick.services.iso.delivery.sender import InterbankSender
-from tallystick.services.iso.token_file import TokenFile
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.runtime.books_config import BooksConfig
+from tallystick.services.runtime.token_file import TokenFile
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
 

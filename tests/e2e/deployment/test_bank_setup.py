@@ -50,6 +50,7 @@ from tallystick.services.fraud.monitoring.rule_file import parse_rules
 from tallystick.services.fraud.monitoring.rule_store import RuleStore
 from tallystick.services.iso.config import load_config as load_gateway_config
 from tallystick.services.personal_data.payee_entry import bic_identifier, build_payee
+from tallystick.services.reserve.config import load_config as load_reserve_config
 from tallystick.testing import free_base_port
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.screening_statements import compute_statement_digest
@@ -949,3 +950,22 @@ def test_keys_move_to_an_hsm_with_one_line(network, hsm) -> None:
     opener = "--network", beta.folder, "--as", "account-opener"
     run("account", "open", "--key", beta.create_key("customer"), *opener)
     assert beta.set_up()["plan"] == []
+
+
+def test_reserve_keeps_its_account_when_its_key_moves_to_an_hsm(network, hsm) -> None:
+    alpha, _ = network.prepare(Stage.MOVED)
+    guide = (Path(__file__).parents[3] / "docs/guides/rtgs-funding.md").read_text("utf-8")
+    table = re.search(r"```toml\n(.*?)```", guide, re.DOTALL)[1]
+    bic = json.loads(alpha.public_file.read_text())["bic"]
+    alpha.edit("[lists]", f"{table.replace('CBNKDEFF', bic[:8])}[lists]")
+    assert "reserve.accounts.bank-a: is not a bank" in alpha.fail_setup()
+    alpha.edit("bank-a = ", "beta = ")
+    account = alpha.set_up(*unlock_root(alpha))["accounts"]["issuer"]
+    uri = hsm.uri("bank", "KEY").replace(";object=KEY", "")
+    alpha.edit("# hsm = ", f'issuer_hsm = "{uri}"  # ')
+    alpha.set_up(*unlock_root(alpha))
+    config = load_reserve_config(alpha.folder / "reserve/reserve.toml")
+    assert (config.account, config.password) == (account, None)
+    with alpha.connect() as wallet:
+        assert wallet.balance(account).keys == (open_signer(config.keystore).key,)
+    assert alpha.set_up()["plan"] == []

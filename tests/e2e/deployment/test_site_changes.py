@@ -19,7 +19,7 @@ from tallystick.network.transport.https_client import HttpsClient, pinned_tls_co
 from tallystick.node.config import load_config
 from tallystick.node.peer_directory import read_learned_peers
 from tallystick.node.preflight import load_active_peers
-from tallystick.services.iso.token_file import TokenFile
+from tallystick.services.runtime.token_file import TokenFile
 from tallystick.wallet.transport.endpoints import Timeouts
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.allow_lag, pytest.mark.real_timeouts]

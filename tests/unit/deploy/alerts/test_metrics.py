@@ -32,6 +32,7 @@ from tallystick.services.fraud.health import FraudServiceStatus as FraudProgress
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.relay.health import RelayCollector as RelayMeters
 from tallystick.services.relay.publisher import RelayStatus
+from tallystick.services.reserve.health import ReserveStatus
 
 PROMETHEUS_LABELS = {"network", "node", "tallystick", "instance", "job", "namespace"}
 """Labels that prometheus.yml or the Prometheus Operator adds to every scraped series."""
@@ -44,6 +45,7 @@ def metrics(tmp_path_factory: pytest.TempPathFactory) -> dict[str, set[str]]:
     create_network(NetworkPlan(folder, members=2, banks=2), 1_700_000_000_000)
     registry = CollectorRegistry()
     registry.register(RelayMeters(RelayStatus()))
+    registry.register(ReserveStatus())
     fraud = FraudProgress()
     fraud.screening.lists = [
         SimpleNamespace(is_name_list=True, bank=1, name="own", entries=1, age_ms=abs)

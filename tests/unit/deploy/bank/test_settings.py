@@ -21,6 +21,8 @@ from tallystick.deploy.bank.settings import SettingsFile, read_bank_settings
 from tallystick.deploy.bank.setup_approval import SetupApproval, Step
 from tallystick.deploy.founding.party_folder import PartyFolder, PartySettings
 from tallystick.deploy.onboarding.token_issuers import add_revocation
+from tallystick.deploy.sandbox.founding import format_toml
+from tallystick.deploy.sandbox.simulated_rtgs import build_reserve_settings
 from tallystick.deploy.settings_edits import apply_edits, merge_values
 from tallystick.deploy.site.move import _Site
 from tallystick.network.wire.eip712 import Digester, Domain
@@ -78,6 +80,15 @@ def list_problems(folder, text):
     with pytest.raises(ConfigError) as raised:
         load(folder, text)
     return raised.value.errors
+
+
+def test_reserve_needs_an_own_branch_safe_refunds_and_a_separate_hsm_token(tmp_path) -> None:
+    table = format_toml({"reserve": build_reserve_settings("USD", "BANKDEFF", ["beta"])})
+    assert load(tmp_path, f"safe_refunds = true\n{TEXT}{table}").reserve.asset == "USD"
+    problems = list_problems(tmp_path, f'hsm = "x"\n{TEXT}{table.replace("BANK", "CBNK")}')
+    names = {problem.split(": ")[-2] for problem in problems}
+    assert names == {"safe_refunds", "issuer_hsm", "reserve.withdrawal_bic"}
+    assert len(list_problems(tmp_path, f"safe_refunds = true\n{TEXT}[reserve]")) == 5
 
 
 def test_customer_limits_are_checked_with_their_lines(tmp_path) -> None:

@@ -12,6 +12,8 @@ import pytest
 
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
+from tallystick.deploy.sandbox.founding import format_toml
+from tallystick.deploy.sandbox.simulated_rtgs import build_reserve_settings
 from tallystick.deploy.systemd.service_requirements import (
     build_backup_task,
     build_books_service,
@@ -19,6 +21,7 @@ from tallystick.deploy.systemd.service_requirements import (
     build_gateway_service,
     build_node_service,
     build_relay_service,
+    build_reserve_service,
     build_tiles_task,
     build_web3_service,
     unit_name,
@@ -28,6 +31,7 @@ from tallystick.node.config import load_config
 from tallystick.services.fraud.config import load_config as load_fraud
 from tallystick.services.iso.config import load_config as load_hub
 from tallystick.services.relay.config import load_config as load_relay
+from tallystick.services.reserve.config import load_config as load_reserve
 from tallystick.services.runtime.books_config import load_config as load_books
 
 NOW_MS = 1_700_000_000_000
@@ -70,7 +74,14 @@ def build_all_services(folder: Path) -> list[Service]:
         build_relay_service(load_relay(relay_config), relay_config, "relay"),
         build_gateway_service(load_hub(gateway_config), gateway_config, "hub"),
         scorer(folder),
+        build_reserve(folder / "reserve.toml"),
     ]
+
+
+def build_reserve(config: Path) -> Service:
+    values = {"network": "network.json", "token": "jwt", "keystore": "key", "account": "ab" * 20}
+    config.write_text(format_toml(values | build_reserve_settings("EUR", "CBNKDEFF", [])))
+    return build_reserve_service(load_reserve(config), config, "reserve")
 
 
 def scorer(folder: Path, more: str = "") -> Service:
@@ -138,6 +149,7 @@ def test_validator_can_write_only_ledger_and_double_sign_guard(
 def test_books_service_runs_as_different_user_than_nodes(network_folder: Path) -> None:
     users = {service.kind: service.user for service in build_all_services(network_folder)}
     assert users["books"] == users["web3"] != users["node"] == users["observer"]
+    assert users.pop("reserve") not in users.values()
 
 
 def test_fraud_service_cannot_write_models(network_folder: Path) -> None:

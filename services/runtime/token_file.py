@@ -1,4 +1,4 @@
-"""A bearer token in a file that the operator may replace while the gateway runs."""
+"""A bearer token in a file that the operator may replace while a service runs."""
 
 import time
 from contextlib import suppress

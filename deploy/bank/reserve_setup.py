@@ -1,0 +1,65 @@
+"""Derives `reserve.toml` from the `[reserve]` table of `bank.toml`, and checks it on the ledger."""
+
+import os
+from dataclasses import asdict
+from typing import Any
+
+import msgspec
+
+from tallystick.deploy.bank.role_keys import RoleKeys
+from tallystick.deploy.bank.setup_context import SetupContext
+from tallystick.deploy.settings_edits import read_text_and_values
+from tallystick.network.proofs.governance_records import ISSUER
+from tallystick.services.reserve.config import ReserveSettings
+from tallystick.wallet.core.bank_changes import ASSET_RECORD
+from tallystick.wallet.core.reserve_statement import STATEMENTS_FOLDER
+
+
+async def check_reserve(context: SetupContext, reserve: ReserveSettings) -> None:
+    """Report an asset that the bank does not issue, unknown banks, and an uncovered supply."""
+    wallet, file = context.wallet, context.file
+    asset = None
+    if reserve.asset in wallet.terms.exponents:
+        asset = await wallet._fetch_record_value(f"asset/{reserve.asset}", ASSET_RECORD)
+    if asset is None or asset.issuer != context.bank:
+        file.report("reserve.asset", f"your bank does not issue {reserve.asset!r}")
+    elif not context.folder.reserve_config.exists():
+        with file.checking("reserve.opening_balance"):
+            if asset.supply_minor > reserve.opening_minor:
+                supply = wallet.terms.text(asset.supply_minor, reserve.asset)
+                context.warn(
+                    f"The supply is {supply} {reserve.asset}, which `opening_balance` does not "
+                    "cover. The reserve service stays stopped until it knows of enough backing."
+                )
+    for name in reserve.accounts:
+        if wallet.banks.find(name) is None:
+            file.report(f"reserve.accounts.{name}", "is not a bank of this network")
+
+
+def find_pinned_issuer(context: SetupContext, holder: bytes) -> bytes:
+    """Return the account that must keep the `issuer` role, or nothing if there is no reserve.
+
+    The service's ids belong to that account, so any other one would issue every credit again.
+    """
+    _, values = read_text_and_values(context.folder.reserve_config)
+    with context.file.checking("reserve/reserve.toml, account"):
+        if "account" in values:
+            return bytes.fromhex(str(values["account"]))
+    return holder if context.settings.reserve else b""
+
+
+def build_reserve_config(
+    context: SetupContext, reserve: ReserveSettings, keys: RoleKeys, account: bytes
+) -> dict[str, Any]:
+    """Return the values of `reserve.toml`."""
+    keystore, password_file = keys.locate(ISSUER, "../keys/")
+    statements = context.settings.exchange / STATEMENTS_FOLDER
+    return {
+        "network": "../network.json",
+        "token": f"../tokens/{ISSUER}.jwt",
+        "account": account.hex(),
+        "keystore": keystore,
+        "password": password_file,
+        "statements": os.path.relpath(statements, context.folder.reserve_config.parent.resolve()),
+        **msgspec.json.decode(msgspec.json.encode(asdict(reserve))),  # as the state file has them
+    }

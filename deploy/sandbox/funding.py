@@ -1,0 +1,37 @@
+"""The sandbox's backed currency: the other bank issues it against a simulated RTGS."""
+
+import asyncio
+from typing import Final
+
+from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank.layout import BankFolder
+from tallystick.deploy.sandbox.layout import Sandbox
+from tallystick.deploy.sandbox.simulated_rtgs import SimulatedRtgs
+from tallystick.services.reserve.config import load_config
+from tallystick.services.reserve.health import ReserveStatus
+from tallystick.services.reserve.service import POLL_INTERVAL_S, open_worker, run_pass
+
+BACKED_ASSET: Final = "CHF"
+"""The guides issue the other currencies by hand, which would stop a reserve service."""
+
+
+def has_rtgs(sandbox: Sandbox) -> bool:
+    return BankFolder(sandbox.other.folder).reserve_config.exists()
+
+
+def open_rtgs(sandbox: Sandbox) -> SimulatedRtgs:
+    if not has_rtgs(sandbox):
+        raise OperationalError(
+            "an earlier release created this sandbox without an RTGS; use --reset"
+        )
+    return SimulatedRtgs(load_config(BankFolder(sandbox.other.folder).reserve_config))
+
+
+async def run_funding(sandbox: Sandbox) -> None:
+    """Run the RTGS and the reserve service until cancelled."""
+    rtgs, status = open_rtgs(sandbox), ReserveStatus()
+    async with open_worker(rtgs.config) as worker:
+        while True:
+            rtgs.poll()
+            if not await run_pass(worker, status):
+                await asyncio.sleep(POLL_INTERVAL_S)

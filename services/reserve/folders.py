@@ -1,0 +1,66 @@
+"""The folders through which the service and the operator's RTGS connector exchange messages."""
+
+from contextlib import suppress
+from datetime import datetime
+from hashlib import sha256
+from heapq import nsmallest
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from tallystick.common.atomic_files import replace_file
+from tallystick.network.iso20022.errors import Unreadable
+from tallystick.services.reserve.config import ReserveConfig
+from tallystick.services.reserve.reconciliation import Mismatch, record_events
+from tallystick.services.reserve.rtgs_messages import Payout, build_payout_file, read_rtgs_file
+from tallystick.services.reserve.store import ReserveStore
+
+IN, OUT, ARCHIVE, REJECTED = "in", "out", "archive", "rejected"
+FILE_BYTES_MAX: Final = 8 * 1024 * 1024
+"""About 10,000 entries. A longer statement needs several pages."""
+FILES_PER_PASS_MAX: Final = 500
+
+log = structlog.get_logger("reserve")
+
+
+def create_folders(config: ReserveConfig) -> None:
+    for name in IN, OUT, ARCHIVE, REJECTED:
+        (config.folder / name).mkdir(mode=0o770, parents=True, exist_ok=True)
+
+
+def read_inbox(config: ReserveConfig, store: ReserveStore) -> bool:
+    """Store the files in `in`, and move each to `archive` or `rejected`.
+
+    Returns False if files may remain. A crash before a move only repeats that file.
+    """
+    paths = nsmallest(FILES_PER_PASS_MAX, (config.folder / IN).glob("[!.]*.xml"))
+    for path in paths:
+        with suppress(FileNotFoundError):  # another process has taken it
+            path.replace(_store_file(config, store, path))
+    return len(paths) < FILES_PER_PASS_MAX
+
+
+def find_rejected_file(config: ReserveConfig) -> Path | None:
+    return next((config.folder / REJECTED).glob("*.xml"), None)
+
+
+def write_payout(config: ReserveConfig, payout: Payout, now: datetime) -> None:
+    content = build_payout_file(payout, config, now)
+    replace_file(config.folder / OUT / f"{payout.id}.xml", content, mode=0o640)
+
+
+def _store_file(config: ReserveConfig, store: ReserveStore, path: Path) -> Path:
+    """Store a file as a whole or not at all, and return the path to which it belongs."""
+    with path.open("rb") as file:
+        content = file.read(FILE_BYTES_MAX + 1)
+    try:
+        if len(content) > FILE_BYTES_MAX:
+            raise Unreadable(f"The file is larger than {FILE_BYTES_MAX >> 20} MB: split it.")
+        events = read_rtgs_file(content, config)
+        with store.transaction():
+            record_events(store, config, events)
+    except (Unreadable, Mismatch) as error:
+        log.error("file rejected", file=path.name, reason=str(error))
+        return config.folder / REJECTED / path.name
+    return config.folder / ARCHIVE / f"{sha256(content).hexdigest()}.xml"

@@ -1,0 +1,75 @@
+"""Merges the RTGS's messages into one record of the backing account, and checks each camt.053.
+
+Messages may arrive repeatedly and in any order. Call both functions in a transaction of the store,
+which a `Mismatch` rolls back.
+"""
+
+from collections.abc import Iterable
+
+from tallystick.services.reserve.config import ReserveSettings
+from tallystick.services.reserve.rtgs_calendar import find_next_business_day
+from tallystick.services.reserve.rtgs_messages import (
+    Entry,
+    PayoutResponse,
+    RtgsEvent,
+    StatementPage,
+)
+from tallystick.services.reserve.store import RETENTION, Closing, ReserveStore
+
+
+class Mismatch(Exception):
+    """The RTGS's messages contradict each other."""
+
+
+def record_events(
+    store: ReserveStore, settings: ReserveSettings, events: Iterable[RtgsEvent]
+) -> None:
+    """Store a file's events, except those before the starting point or past their retention."""
+    closing = store.read_closing()
+    for event in events:
+        if isinstance(event, PayoutResponse):
+            store.save_response(event, closing.day)
+        elif isinstance(event, StatementPage):
+            _record_page(store, closing, event)
+        elif event.day >= max(settings.first_day, closing.day - RETENTION):
+            _merge_entry(store, event)
+
+
+def reconcile_next_day(store: ReserveStore, settings: ReserveSettings) -> bool:
+    """Reconcile the next statement. Return False if it, or one of its pages, has not arrived."""
+    previous, pages = store.read_closing(), store.list_earliest_pages()
+    if not pages or not pages[-1].is_last or pages[-1].number != len(pages):
+        return False
+    day = pages[0].day
+    # Balances cannot reveal a missing day whose entries cancel out, and it could hide a payout.
+    if day > find_next_business_day(settings, previous.day):
+        return False
+    if pages[0].opening_minor != previous.balance_minor:
+        raise Mismatch(f"The camt.053 of {day} does not open with the balance of {previous.day}.")
+    entries = [entry for page in pages for entry in page.entries]
+    balance_minor = previous.balance_minor + sum(entry.amount_minor for entry in entries)
+    if pages[-1].closing_minor != balance_minor:
+        raise Mismatch(f"The entries in the camt.053 of {day} do not lead to its closing balance.")
+    for entry in entries:
+        _merge_entry(store, entry)
+        if not store.mark_listed(entry):
+            raise Mismatch(f"The camt.053 of {day} reuses the reference {entry.reference!r}.")
+    store.close_day(Closing(day, balance_minor, tuple(page.file_hash for page in pages)))
+    return True
+
+
+def _record_page(store: ReserveStore, closing: Closing, page: StatementPage) -> None:
+    if page.day > closing.day:
+        store.save_page(page)
+    elif page.day == closing.day and page.is_last and page.closing_minor != closing.balance_minor:
+        raise Mismatch(f"The closing balance of {page.day} differs from the one already known.")
+
+
+def _merge_entry(store: ReserveStore, entry: Entry) -> None:
+    """Store an entry. A copy may add details, but must not change any."""
+    known = store.find_entry(entry.reference) or entry
+    funders = {known.funder, entry.funder} - {""}
+    ids = {known.end_to_end_id, entry.end_to_end_id} - {""}
+    if known.amount_minor != entry.amount_minor or len(funders) > 1 or len(ids) > 1:
+        raise Mismatch(f"The entry {entry.reference!r} differs from an earlier copy.")
+    store.save_entry(known._replace(funder="".join(funders), end_to_end_id="".join(ids)))

@@ -1,0 +1,60 @@
+"""The ledger keys and notes of the reserve's steps. Changing one would repeat past steps."""
+
+import secrets
+from datetime import date
+from typing import Final, NamedTuple
+
+import msgspec
+
+from tallystick.network.wire.digest import Tag
+from tallystick.services.reserve.config import ReserveConfig
+from tallystick.services.reserve.decisions import Redemption
+
+PAID_NOTE: Final = b"paid-out"
+DISMISSAL_NOTE: Final = b"dismissed"
+REFUND_REDEMPTION_NOTE: Final = b"to-refund".ljust(32, b"\0")
+
+_PAYOUT_PREFIX: Final = b"pay:"
+_KEY: Final = Tag(b"tallystick/reserve/key")
+
+
+class WithdrawalKeys(NamedTuple):
+    """The identifiers that follow from a withdrawal's ledger position."""
+
+    redemption: bytes
+    ending: bytes
+    """Shared by the refund and the "paid" marker, so that the ledger admits only one of them."""
+    payout_id: str
+
+
+def derive_entry_key(config: ReserveConfig, reference: str) -> bytes:
+    """Return an RTGS entry's key. It omits the dates, which can differ between copies."""
+    return _derive_key(config, "entry", config.backing_account, reference)
+
+
+def derive_withdrawal_keys(config: ReserveConfig, position: str) -> WithdrawalKeys:
+    return WithdrawalKeys(
+        redemption=_derive_key(config, "redeem", position),
+        ending=_derive_key(config, "end", position),
+        payout_id=_derive_key(config, "payout", position)[:16].hex().upper(),
+    )
+
+
+def generate_nonce() -> bytes:
+    return secrets.token_bytes(24)
+
+
+def build_payout_note(day: date, nonce: bytes) -> bytes:
+    """Return the note of a `Redeem` that lets the holder of `nonce` order a payout on `day`."""
+    return _PAYOUT_PREFIX + day.toordinal().to_bytes(4) + nonce
+
+
+def parse_redemption_note(note: bytes) -> tuple[Redemption, date, bytes]:
+    """Return a redemption's purpose, and its payout's settlement date and nonce."""
+    if note.startswith(_PAYOUT_PREFIX):
+        return Redemption.FOR_PAYOUT, date.fromordinal(int.from_bytes(note[4:8])), note[8:]
+    return Redemption.FOR_REFUND if note else Redemption.NONE, date.max, b""
+
+
+def _derive_key(config: ReserveConfig, *parts: str) -> bytes:
+    return _KEY.hash(msgspec.msgpack.encode((config.account, config.asset, *parts)))

@@ -1,0 +1,281 @@
+"""The reserve service on a real ledger: funding, withdrawals, faults and statements."""
+
+import asyncio
+import json
+import random
+from contextlib import suppress
+from dataclasses import replace
+
+import pytest
+from msgspec import structs
+from typer.testing import CliRunner
+
+from tallystick.__main__ import app
+from tallystick.common.errors import OperationalError
+from tallystick.services.reserve import ledger, worker
+from tallystick.services.reserve.ledger import ReserveLedger
+from tallystick.services.reserve.open_items import iter_open_items
+from tallystick.wallet.core import reserve_statement
+from tallystick.wallet.core.reserve_statement import (
+    decode_reserve_statement,
+    format_statement_name,
+    verify_reserve_statement,
+)
+from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.submission.used_ids import NoOutcome, Word
+from tests.e2e.payments.reserve_harness import ASSET, BANK, Crash, Reserve, fix_rtgs_time
+from tests.networks import run_network
+from tests.selection import mark_long_after
+
+__all__ = ["fix_rtgs_time"]
+
+
+@pytest.fixture(scope="module", params=mark_long_after(["ordinary", "confidential"], 1))
+def network(request, tmp_path_factory):
+    options = {"members": 1} if request.param == "ordinary" else {"members": 2, "operators": 4}
+    with run_network(tmp_path_factory.mktemp("reserve"), **options) as network:
+        network.start_books()
+        yield network
+
+
+@pytest.fixture
+async def reserve(network, tmp_path):
+    """A reserve that has funded the bank with 1,000.00."""
+    reserve = await Reserve.create(network, tmp_path)
+    before_minor = await reserve.fetch_bank_minor()
+    reserve.funding = reserve.rtgs.fund(BANK, "1000.00")
+    assert await reserve.settle() == []
+    assert await reserve.fetch_bank_minor() == before_minor + 1000_00
+    yield reserve
+    await reserve.close()
+
+
+async def run_command(*arguments, code=0) -> str:
+    words = ["reserve", *map(str, arguments)]
+    result = await asyncio.to_thread(CliRunner().invoke, app, words, catch_exceptions=False)
+    assert result.exit_code == code, result.output
+    return result.output
+
+
+async def list_items(reserve):
+    return list(iter_open_items(await reserve.first.worker.take_survey()))
+
+
+@pytest.mark.parametrize("seed", mark_long_after(range(6), 1))
+async def test_supply_stays_backed_and_each_withdrawal_ends_once_under_faults(
+    reserve, monkeypatch, seed
+) -> None:
+    rng, rtgs, send = random.Random(seed), reserve.rtgs, reserve.wallet.send_once
+    reserve.add_instance()
+    if seed % 2 == 0:  # with a surplus, the backing check cannot hide a duplicate
+        await reserve.first.worker.dismiss_entry(rtgs.book("OWN-FUNDS", 5000_00))
+    rtgs.replay()
+    surplus_minor, expected_minor = (
+        await reserve.fetch_surplus_minor(),
+        await reserve.fetch_bank_minor(),
+    )
+    rtgs.rng, rtgs.payout_faults = rng, ["duplicate", "refuse", "drop", "", "refuse"]
+    backups, suspended, crashes = [b""], [], []
+
+    def maybe_crash(moment):
+        if rtgs.rng and rng.random() < 0.1:
+            crashes.append(moment)
+            raise Crash
+
+    async def send_unreliably(*arguments):
+        maybe_crash("before")
+        outcome = await send(*arguments)
+        maybe_crash("after")
+        return outcome
+
+    async def resume(stale_worker, survey):
+        with suppress(Crash, OperationalError):
+            await stale_worker.advance(survey)
+
+    monkeypatch.setattr(reserve.wallet, "send_once", send_unreliably)
+    for number in range(1, 13):
+        rtgs.fund(BANK, f"{number}.00")
+        expected_minor += number * 100
+        await reserve.withdraw(f"{number}.50")
+        instance, rival = rng.sample(reserve.instances, 2)
+        suspended.append((rival.worker, await rival.worker.take_survey()))
+        backups.append(instance.back_up())
+        await instance.run_pass()
+        await resume(*rng.choice(suspended[-2:]))
+        rtgs.poll()
+        assert await reserve.fetch_surplus_minor() >= surplus_minor
+        if number % 3 == 0:
+            instance.restart(b"" if number == 6 else rng.choice(backups))
+            await instance.run_pass()
+        if number % 4 == 0:
+            rtgs.close_day()
+            rtgs.replay()
+
+    rtgs.rng = None
+    assert await reserve.settle() == []
+    rtgs.close_day()
+    for item in await list_items(reserve):
+        await reserve.first.worker.refund_withdrawal(item.id)
+    for payout in rtgs.orders:  # every camt.050 turns up again
+        rtgs.execute(payout)
+    for stale in suspended:
+        await resume(*stale)
+    assert (await reserve.settle(), await list_items(reserve)) == ([], [])
+    assert len({payout.amount_minor for payout in rtgs.orders}) == len(rtgs.orders)
+    assert await reserve.fetch_surplus_minor() == surplus_minor
+    paid_minor = sum(payout.amount_minor for payout in rtgs.paid)
+    assert await reserve.fetch_bank_minor() + paid_minor == expected_minor
+    assert crashes
+    assert 0 < len(rtgs.paid) < len(rtgs.orders)
+
+
+async def test_lost_payout_is_never_resent_and_is_refunded_only_after_the_statement(
+    reserve, monkeypatch
+) -> None:
+    def fail_to_write(*_):
+        raise OSError("the disk is full")
+
+    balance_minor, position = await reserve.fetch_bank_minor(), await reserve.withdraw("10.00")
+    with monkeypatch.context() as patch:
+        patch.setattr(worker, "write_payout", fail_to_write)
+        assert await reserve.settle() == ["the disk is full"]
+    assert (await reserve.settle(), reserve.rtgs.orders) == ([], [])
+    status = json.loads(await run_command("status", "--json", "--config", reserve.path))
+    assert (status["unpaid_minor"], status["surplus_minor"]) == (10_00, 0)
+    refund = "resolve", "--refund", position, "--config", reserve.path
+    assert "nothing was refunded" in await run_command(*refund, code=1)
+    reserve.rtgs.close_day()
+    for _ in range(2):
+        await run_command(*refund)
+    assert await reserve.fetch_bank_minor() == balance_minor
+
+
+async def test_final_refusal_and_unregistered_payer_are_refunded_but_a_payout_is_not(
+    reserve,
+) -> None:
+    network, signer = reserve.network, LocalSigner.generate()
+    account = network.open_account(BANK, signer)
+    assert await reserve.bank.pay(account, "5.00", ASSET)
+    balance_minor = await reserve.fetch_bank_minor()
+    async with network.wallet(BANK, account, signer) as customer:
+        await reserve.withdraw("5.00", customer)
+        await reserve.withdraw("666.00")
+        paid = await reserve.withdraw("7.00")
+        assert (await reserve.settle(), await list_items(reserve)) == ([], [])
+        assert (await customer.balance()).minor[ASSET] == 5_00
+    assert [payout[1:3] for payout in reserve.rtgs.paid] == [("RTGS-USD-BANK-A", 7_00)]
+    assert await reserve.fetch_bank_minor() == balance_minor - 7_00
+    with pytest.raises(OperationalError, match="has paid"):
+        await reserve.first.worker.refund_withdrawal(paid)
+
+
+async def test_unknown_credit_waits_and_its_return_stops_the_service_until_resolved(
+    reserve,
+) -> None:
+    rtgs, config = reserve.rtgs, ("--config", reserve.path)
+    credit = rtgs.book("STRANGER", 50_00)
+    assert (await reserve.settle(), await reserve.fetch_surplus_minor()) == ([], 50_00)
+    assert "has been issued" in await run_command(
+        "resolve", "--entry", reserve.funding, *config, code=1
+    )
+    await run_command("resolve", "--entry", credit, *config)
+    debit = rtgs.book("STRANGER", -50_00)
+    rtgs.fund(BANK, "1.00")
+    assert await reserve.settle()
+    assert f"entry {debit}: -50.00 USD" in await run_command("status", *config, code=1)
+    assert await reserve.fetch_surplus_minor() == 1_00
+    await reserve.first.worker.dismiss_entry(debit)
+    assert (await reserve.settle(), await reserve.fetch_surplus_minor()) == ([], 0)
+
+    reserve.network.fund(reserve.bank.account, "0.01")
+    await reserve.withdraw("1.00")
+    rtgs.close_day()
+    assert await reserve.settle() == ["The known backing is short by 0.01 USD."]
+    assert (rtgs.orders, reserve.config.statements.exists()) == ([], False)
+    assert reserve.first.status.is_statement_missing
+
+
+async def test_books_cannot_present_a_payment_from_before_the_start(reserve, monkeypatch) -> None:
+    start = await reserve.withdraw("1.00")
+    ledger, read_history = reserve.first.worker.ledger, reserve.wallet.history
+    assert await ledger.fetch_withdrawals(start) == ([], start)
+    monkeypatch.setattr(reserve.wallet, "history", lambda **_: read_history(receipts=True))
+    with pytest.raises(OperationalError, match="old payment"):
+        await ledger.fetch_withdrawals(start)
+
+
+async def test_debit_without_an_id_cannot_hide_a_payout(reserve) -> None:
+    reserve.rtgs.payout_faults = ["drop"]
+    position = await reserve.withdraw("10.00")
+    await reserve.settle()
+    debit = reserve.rtgs.book("RTGS-USD-BANK-A", -10_00)
+    reserve.rtgs.close_day()
+    with pytest.raises(OperationalError, match="may be a payout"):
+        await reserve.first.worker.dismiss_entry(debit)
+    with pytest.raises(OperationalError, match="nothing was refunded"):
+        await reserve.first.worker.refund_withdrawal(position)
+
+
+async def test_issuance_waits_for_the_whole_history_and_retries_a_rejection(
+    reserve, monkeypatch
+) -> None:
+    async def know_two_days(*_):
+        return NoOutcome(Word.LEDGER)
+
+    reserve.rtgs.fund(BANK, "3.00")
+    survey = await reserve.first.worker.take_survey()
+    with monkeypatch.context() as patch:
+        patch.setattr(reserve.wallet.used_ids, "outcome_ever", know_two_days)
+        with pytest.raises(OperationalError, match="ever used"):
+            await reserve.first.worker.advance(survey)
+    monkeypatch.setattr(ledger, "RETRY_MS", ledger.RETRY_MS_MAX)
+    async with reserve.network.wallet("central-bank") as root:
+        assert await root.assign_bank_role("issuer", None)
+        assert not await reserve.first.worker.advance(survey)
+        assert "does not have the issuer role" in str(await reserve.settle())
+        assert await root.assign_bank_role("issuer", reserve.config.account)
+    await reserve.settle()
+    assert "NOT_ISSUER" in (await list_items(reserve))[0].state
+    monkeypatch.setattr(ledger, "RETRY_MS", -ledger.RETRY_MS_MAX)
+    reserve.first.restart()
+    assert (await reserve.settle(), await reserve.fetch_surplus_minor()) == ([], 0)
+
+
+async def test_statement_verifies_offline_unless_any_part_is_altered(reserve, monkeypatch) -> None:
+    network, genesis = reserve.network, reserve.wallet.network.genesis
+    day = reserve.rtgs.close_day()
+    reserve.rtgs.book("STRANGER", 9_00)
+    await reserve.settle()
+    path = reserve.config.statements / format_statement_name(ASSET, day)
+    content, verify = path.read_bytes(), ("verify", path, "--genesis", network.genesis_file)
+    assert "issuer's own assertion" in await run_command(*verify)
+    totals = json.loads(await run_command(*verify, "--json"))
+    assert (totals["later_entries_minor"], totals["unissued_minor"]) == (9_00, 9_00)
+    assert reserve.bank.account.hex().encode() not in content
+    statement = decode_reserve_statement(content)
+    report = statement.report
+
+    def find_failure(**parts):
+        return verify_reserve_statement(replace(statement, **parts), genesis).failed.name
+
+    async def sign(wallet, **fields):
+        altered = structs.replace(report, **fields)
+        marker = await ReserveLedger(wallet, ASSET).mark(altered.digest, altered.digest)
+        return find_failure(report=altered, receipt=marker.receipt)
+
+    inflated = structs.replace(report, closing_minor=report.closing_minor + 1, surplus_minor=1)
+    assert find_failure(report=inflated) == "signature"
+    assert find_failure(asset_proof=statement.role_proof) == "supply"
+    assert find_failure(role_proof=structs.replace(statement.role_proof, value=b"")) == "issuer"
+    assert await sign(reserve.wallet, supply_minor=1) == "supply"
+    assert await sign(reserve.wallet, closing_minor=1) == "totals"
+    assert await sign(reserve.bank) == "signature"
+    assert await sign(reserve.bank, issuer_account=reserve.bank.account) == "issuer"
+    for altered in (
+        content[:-9],
+        content.replace(b'"version": 1,', b'"version": 1, "report": {},', 1),
+    ):
+        path.write_bytes(altered)
+        assert "cannot be read" in await run_command(*verify, code=1)
+    monkeypatch.setattr(reserve_statement, "PROOF_AGE_MS_MAX", -1)
+    assert find_failure() == "signature"

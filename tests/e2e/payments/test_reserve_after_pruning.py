@@ -1,0 +1,49 @@
+"""A lost store repeats nothing after the ledger has freed its ids and pruned their blocks."""
+
+from localnet.network import LocalNetwork
+from localnet.waiting import TIMEOUT_S, wait_until, wait_until_async
+from tallystick.network.wire.genesis import Parameters
+from tallystick.wallet.keys.signers import LocalSigner
+from tests.e2e.payments.reserve_harness import BANK, Reserve, fix_rtgs_time
+from tests.networks import run_network
+from tests.virtual_clock import LIFETIME_S, RETENTION_S, WINDOW_S
+
+__all__ = ["fix_rtgs_time"]
+
+PARAMETERS = Parameters(max_validity_ms=LIFETIME_S * 1_000, window_ms=WINDOW_S * 1_000)
+
+
+async def test_replay_with_a_new_key_repeats_nothing(tmp_path, clock) -> None:
+    with run_network(tmp_path / "net", members=1, parameters=PARAMETERS) as network:
+        network.start_books()
+        reserve = await Reserve.create(network, tmp_path)
+        rtgs, signer = reserve.rtgs, LocalSigner.generate()
+        await reserve.first.worker.dismiss_entry(rtgs.book("OWN-FUNDS", 5000_00))
+        rtgs.fund(BANK, "1000.00")
+        await reserve.settle()
+        for amount in "666.00", "10.00":
+            await reserve.withdraw(amount)
+        await reserve.settle()
+        height = (await reserve.wallet.replace_keys([signer.key], 1)).height
+        reserve.wallet.signer = signer
+
+        config = network.folder / "nodes/bank-a/node.toml"
+        network.stop_node(BANK)
+        config.write_text(config.read_text().replace("# archive =", "keep_days = 0\narchive ="))
+        clock.advance(RETENTION_S)
+        network.start_node(BANK)
+        files = LocalNetwork(network.folder)
+        wait_until(lambda: files.status(BANK)["first"] > height, "no pruning", 2 * TIMEOUT_S)
+
+        reserve.first.restart(b"")
+        rtgs.fund(BANK, "1.00")
+
+        async def is_short() -> bool:  # the books service first reconnects
+            return "short by 1000.00" in str(await reserve.settle())
+
+        await wait_until_async(is_short, "the lost store did not stop the service")
+        rtgs.replay()
+        assert await reserve.settle() == []
+        assert (await reserve.fetch_bank_minor(), len(rtgs.orders)) == (991_00, 2)
+        assert await reserve.fetch_surplus_minor() == 5000_00
+        await reserve.close()

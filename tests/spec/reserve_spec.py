@@ -1,0 +1,158 @@
+"""A model of one credit and one withdrawal, in which the reserve's own functions decide.
+
+Two processes each choose a step and take it any time later, or crash. A survey may miss any of the
+RTGS's messages and the ledger's latest outcomes, which covers every lost, late or repeated message
+and every restored store. The RTGS may drop or refuse a payout, and remembers no earlier copy.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import product
+from types import ModuleType
+from typing import NamedTuple
+
+from tallystick.services.reserve import decisions
+from tallystick.services.reserve.decisions import Redemption, Step, Use
+
+BOOLEANS = (False, True)
+
+
+class Process(NamedTuple):
+    step: Step = Step.WAIT
+    holds_nonce: bool = False
+
+
+class State(NamedTuple):
+    """Every amount is 1. The withdrawn unit was issued and backed before the model starts."""
+
+    credit: Use = Use.UNUSED
+    redemption: Redemption = Redemption.NONE
+    ending: Use = Use.UNUSED
+    orders: int = 0
+    """The camt.050 messages on their way."""
+    payouts: int = 0
+    is_refused: bool = False
+    is_day_closed: bool = False
+    is_credit_returned: bool = False
+    processes: tuple[Process, ...] = (Process(), Process())
+
+    @property
+    def supply(self) -> int:
+        issued = [self.credit, self.ending].count(Use.SETTLED)
+        return 1 + issued - (self.redemption is not Redemption.NONE)
+
+    @property
+    def is_finished(self) -> bool:
+        return Use.UNUSED not in (self.credit, self.ending)
+
+
+@dataclass
+class ReserveModel:
+    surplus: int
+    """A large surplus disables the backing check. A negative one is a shortfall."""
+    is_registered: bool
+    rules: ModuleType = decisions
+
+    def initial_state(self) -> State:
+        return State()
+
+    def canonicalize(self, state: State) -> State:
+        processes = sorted(state.processes, key=lambda process: (process.step.value, process[1]))
+        return state._replace(processes=tuple(processes))
+
+    def find_violation(self, state: State) -> str:
+        backing = 2 + self.surplus - state.payouts - state.is_credit_returned
+        has_moved_money = state.credit is Use.SETTLED or state.redemption is not Redemption.NONE
+        violations = {
+            "the supply exceeds the backing": self.surplus >= 0 and state.supply > backing,
+            "paid twice": state.payouts
+            + state.orders * (not state.is_day_closed)
+            + (state.ending is Use.SETTLED)
+            > 1,
+            "marked as paid without a payout": state.ending is Use.MARKED and not state.payouts,
+            "paid an unregistered party": not self.is_registered
+            and (state.orders or state.credit is Use.SETTLED),
+            "acted during a shortfall": self.surplus < 0
+            and has_moved_money
+            and state.credit is not Use.MARKED,
+        }
+        return next((name for name, is_violated in violations.items() if is_violated), "")
+
+    def iter_transitions(self, state: State) -> Iterator[tuple[str, State]]:
+        yield from iter_rtgs_events(state)
+        for process, other in (state.processes, state.processes[::-1]):
+            yield "crash", state._replace(processes=(Process(), other))
+            if process.step is Step.WAIT:
+                for step in set(self._iter_steps(state, process)) - {Step.FINISH}:
+                    chosen = process._replace(step=step)
+                    yield f"choose {step.name}", state._replace(processes=(chosen, other))
+            else:
+                idle = process._replace(step=Step.WAIT)
+                yield "rejected", state._replace(processes=(idle, other))
+                after, holds_nonce = take_step(state, process)
+                idle = Process(Step.WAIT, holds_nonce)
+                yield process.step.name, after._replace(processes=(idle, other))
+
+    def _iter_steps(self, state: State, process: Process) -> Iterator[Step]:
+        """Yield the step that follows from each possible survey."""
+        rules = self.rules
+        withdrawals = self._iter_withdrawal_facts(state, process)
+        for withdrawal, use in product(withdrawals, {Use.UNUSED, state.credit}):
+            entry = rules.EntryFacts(1, use, self.is_registered, is_resolved=withdrawal.is_resolved)
+            backing = 2 + self.surplus - withdrawal.is_debited
+            position = rules.compute_position(backing, state.supply, [entry], [withdrawal])
+            yield rules.decide_entry(entry, is_stopped=not position.is_sound)
+            yield rules.decide_withdrawal(withdrawal, is_stopped=not position.is_sound)
+
+    def _iter_withdrawal_facts(self, state: State, process: Process):
+        unused = Use.UNUSED
+        ledgers = {
+            (Redemption.NONE, unused),
+            (state.redemption, unused),
+            (state.redemption, state.ending),
+        }
+        is_paid = state.payouts > 0
+        reports = {(False, False), (is_paid, False), (is_paid, state.is_day_closed)}
+        for ledger, (is_debited, is_reconciled), is_refused, is_resolved in product(
+            ledgers, reports, {False, state.is_refused}, BOOLEANS
+        ):
+            yield self.rules.WithdrawalFacts(
+                1,
+                *ledger,
+                holds_nonce=process.holds_nonce,
+                is_registered=self.is_registered,
+                is_rtgs_open=not state.is_day_closed,
+                is_debited=is_debited,
+                is_refused=is_refused,
+                is_day_reconciled=is_reconciled,
+                is_resolved=is_resolved,
+            )
+
+
+def iter_rtgs_events(state: State) -> Iterator[tuple[str, State]]:
+    yield "close the day", state._replace(is_day_closed=True)
+    if state.credit is Use.MARKED:
+        yield "return the credit", state._replace(is_credit_returned=True)
+    if state.orders:
+        taken = state._replace(orders=state.orders - 1)
+        yield "drop", taken
+        yield "refuse", taken._replace(is_refused=True)
+        if not state.is_day_closed:
+            yield "pay", taken._replace(payouts=state.payouts + 1)
+
+
+def take_step(state: State, process: Process) -> tuple[State, bool]:
+    """Return the state after a step, and whether its process then holds the settled nonce."""
+    if process.step is Step.SEND_PAYOUT:
+        return state._replace(orders=state.orders + 1), False
+    field, value = {
+        Step.ISSUE: ("credit", Use.SETTLED),
+        Step.DISMISS: ("credit", Use.MARKED),
+        Step.REDEEM_FOR_PAYOUT: ("redemption", Redemption.FOR_PAYOUT),
+        Step.REDEEM_FOR_REFUND: ("redemption", Redemption.FOR_REFUND),
+        Step.REFUND: ("ending", Use.SETTLED),
+        Step.MARK_PAID: ("ending", Use.MARKED),
+    }[process.step]
+    if getattr(state, field) not in (Use.UNUSED, Redemption.NONE):  # the id is taken
+        return state, process.holds_nonce
+    return state._replace(**{field: value}), process.holds_nonce or value is Redemption.FOR_PAYOUT

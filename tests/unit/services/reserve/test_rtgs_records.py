@@ -1,0 +1,222 @@
+"""Tests for the reserve's settings, calendar, messages and reconciliation, without a ledger."""
+
+from contextlib import closing
+from dataclasses import replace
+from datetime import UTC, date, datetime, timedelta
+
+import pytest
+
+from tallystick.common.errors import OperationalError
+from tallystick.deploy.sandbox import simulated_rtgs
+from tallystick.deploy.sandbox.founding import format_toml
+from tallystick.deploy.sandbox.simulated_rtgs import SimulatedRtgs, build_reserve_settings
+from tallystick.services.reserve import folders, step_keys
+from tallystick.services.reserve.config import iter_setting_errors, load_config
+from tallystick.services.reserve.ledger import _derive_id
+from tallystick.services.reserve.reconciliation import Mismatch, reconcile_next_day
+from tallystick.services.reserve.rtgs_calendar import find_payout_day
+from tallystick.services.reserve.rtgs_messages import Payout, build_payout_file
+from tallystick.services.reserve.store import RETENTION, Closing, ReserveStore
+from tests.unit.network.iso20022.status_samples import validate_xml
+
+__all__ = ["validate_xml"]
+
+MONDAY = date(2099, 1, 5)
+
+
+class Records(SimulatedRtgs):
+    """An RTGS whose messages the test passes to a store."""
+
+    def __init__(self, config):
+        super().__init__(config)
+        self.store, self.messages = ReserveStore(config), []
+
+    def deliver(self, message_id, content):
+        self.messages.append(content)
+
+    def take(self, *contents) -> bool:
+        """Store and reconcile files, and return whether none has been rejected."""
+        for number, content in enumerate(contents):
+            super().deliver(str(number), content)
+        folders.read_inbox(self.config, self.store)
+        with self.store.transaction():
+            while reconcile_next_day(self.store, self.config):
+                pass
+        return folders.find_rejected_file(self.config) is None
+
+
+@pytest.fixture
+def config(tmp_path):
+    values = build_reserve_settings("EUR", "CBNKDEFF", ["a"]) | {"start_date": str(MONDAY)}
+    values |= {"network": "n", "token": "t", "keystore": "k", "account": "ab" * 20}
+    (tmp_path / "reserve.toml").write_text(format_toml(values))
+    return load_config(tmp_path / "reserve.toml")
+
+
+@pytest.fixture
+def records(config):
+    records = Records(config)
+    records.fund("a", "10.00")
+    with closing(records.store):
+        yield records
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        (b"10.00", b"10.01"),
+        (b"10.00", b"10.001"),
+        (b"10.00", b"-10.00"),
+        (b"RTGS-EUR-A", b"RTGS-EUR-B"),
+        (b"RTGS-EUR-RESERVE", b"OTHER"),
+        (b'"EUR"', b'"USD"'),
+        (b"AcctSvcrRef>", b"Other>"),
+        (b"2099-01-05", b"2099-13-05"),
+        (b"camt.054", b"camt.052"),
+        (b"</Document>", b""),
+        (b"<Document", b"<!DOCTYPE a><Document"),
+    ],
+)
+def test_altered_or_malformed_notification_is_rejected(records, old, new) -> None:
+    (message,) = records.messages
+    assert records.take(message, message, message.replace(b"2099-01-05", b"2099-01-06"))
+    assert not records.take(message.replace(old, new))
+    (entry,) = records.store.list_open_entries()
+    assert (entry.amount_minor, entry.funder) == (10_00, "RTGS-EUR-A")
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "funders"),
+    [
+        (b"<Sts>", b"<RvslInd>true</RvslInd><Sts>", [""]),
+        (b"</TxDtls>", b"</TxDtls><TxDtls/>", [""]),
+        (b"BOOK", b"PDNG", []),
+        (b"2099-01-05", b"2099-01-04", []),
+    ],
+)
+def test_reversal_batch_pending_or_earlier_credit_funds_nobody(records, old, new, funders) -> None:
+    assert records.take(records.messages[0].replace(old, new))
+    assert [entry.funder for entry in records.store.list_open_entries()] == funders
+
+
+def test_file_size_is_limited(records, monkeypatch) -> None:
+    (message,) = records.messages
+    monkeypatch.setattr(folders, "FILE_BYTES_MAX", len(message))
+    assert records.take(message)
+    assert not records.take(message + b" ")
+
+
+def test_reconciliation_waits_for_every_day_and_page_and_funds_nobody(records, monkeypatch) -> None:
+    monkeypatch.setattr(simulated_rtgs, "PAGE_ENTRIES_MAX", 1)
+    records.book("X", -10_00)
+    records.close_day()
+    tuesday = records.close_day()
+    credit, _, *pages = records.messages
+    for page in reversed(pages):
+        assert records.store.read_closing().day < MONDAY
+        assert records.take(page)
+    assert records.store.read_closing().day == tuesday
+    assert [entry.funder for entry in records.store.list_open_entries()] == ["", ""]
+    assert records.take(credit, *pages)
+    assert records.store.list_open_entries()[0].funder == "RTGS-EUR-A"
+    assert records.store.list_unlisted_entries() == []
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "message"),
+    [
+        (b">10.00<", b">11.00<", "does not open"),
+        (b">20.00<", b">21.00<", "do not lead"),
+        (b"E20990106", b"E20990105", "reuses"),
+    ],
+)
+def test_wrong_statement_is_not_reconciled_until_it_is_corrected(
+    records, old, new, message
+) -> None:
+    records.close_day()
+    records.take(*records.messages)
+    records.fund("a", "10.00")
+    records.close_day()
+    with pytest.raises(Mismatch, match=message):
+        records.take(records.messages[-1].replace(old, new))
+    assert records.take(records.messages[-1])
+    assert records.store.read_closing().balance_minor == 20_00
+
+
+def test_finished_entry_is_deleted_after_its_retention_and_its_copy_is_ignored(records) -> None:
+    records.close_day()
+    records.take(*records.messages)
+    (entry,) = records.store.list_open_entries()
+    records.store.finish_entry(entry)
+    for days, expected in (0, entry), (1, None):
+        records.store.close_day(Closing(MONDAY + RETENTION + timedelta(days), 10_00))
+        assert records.take(*records.messages)
+        assert records.store.find_entry(entry.reference) == expected
+
+
+@pytest.mark.parametrize("change", [{"account": "cd" * 20}, {"start_height": 1}, {"asset": "USD"}])
+def test_store_refuses_another_account_or_starting_point(records, change) -> None:
+    with pytest.raises(OperationalError, match="was created for"):
+        ReserveStore(replace(records.config, **change))
+
+
+@pytest.mark.parametrize(
+    ("time", "closed", "expected"),
+    [
+        ("05T05:59", 4, None),
+        ("05T06:00", 4, 5),
+        ("05T16:00", 4, None),
+        ("06T12:00", 5, None),
+        ("05T12:00", 5, 7),
+        ("10T12:00", 9, None),
+    ],
+)
+def test_payouts_follow_the_hours_and_days_of_the_rtgs(config, time, closed, expected) -> None:
+    config = replace(config, opens="07:00", closes="17:00", rtgs_time_zone="Europe/Berlin")
+    config = replace(config, closed_days=("Sat", "2099-01-06"))
+    now_ms = int(datetime.fromisoformat(f"2099-01-{time}Z").timestamp()) * 1_000
+    day = find_payout_day(config, now_ms, date(2099, 1, closed))
+    assert day == (expected and date(2099, 1, expected))
+
+
+def test_every_wrong_setting_is_reported(config) -> None:
+    wrong = {
+        "asset": "GOLD",
+        "opening_balance": "-1",
+        "withdrawal_bic": "CBNKDEFFXXX",
+        "start_date": None,
+        "rtgs_time_zone": "Mars",
+        "closes": "7:00",
+        "closed_days": ("20990106",),
+    }
+    errors = iter_setting_errors(replace(config, accounts={"a": "X", "b": "X"}, **wrong))
+    assert {error.partition(":")[0] for error in errors} == {*wrong, "accounts.b"}
+
+
+def test_ledger_ids_never_change(config) -> None:
+    keys = step_keys.derive_withdrawal_keys(config, "7-1")
+    steps = step_keys.derive_entry_key(config, "E1"), keys.redemption, keys.ending
+    assert [_derive_id(key, 1)[:4].hex() for key in steps] == ["937f3b2b", "d11b4b73", "3a214b72"]
+    assert keys.payout_id == "1B882D8E5DA8DB8BFEF5DD0872243CFB"
+
+
+def test_simulated_reports_match_the_published_schemas(records, validate_xml) -> None:
+    records.book("DE89370400440532013000", -1, "E2E")
+    records.close_day()
+    names = [name for message in records.messages for name in validate_xml(message)]
+    assert names == ["camt.054.001.08", "camt.054.001.08", "camt.053.001.08"]
+
+
+def test_payout_keeps_the_form_that_was_validated_against_its_schema(config) -> None:
+    """The shared vectors lack camt.050.001.05.xsd. Validate this text again if it changes."""
+    payout = Payout("P1", "DE89370400440532013000", 12_50, MONDAY)
+    content = build_payout_file(payout, config, datetime(2099, 1, 5, 9, tzinfo=UTC))
+    assert content.decode().splitlines()[1] == (
+        '<Document xmlns="urn:iso:std:iso:20022:tech:xsd:camt.050.001.05"><LqdtyCdtTrf><MsgHdr>'
+        "<MsgId>P1</MsgId><CreDtTm>2099-01-05T09:00:00+00:00</CreDtTm></MsgHdr><LqdtyCdtTrf>"
+        "<LqdtyTrfId><InstrId>P1</InstrId><EndToEndId>P1</EndToEndId></LqdtyTrfId>"
+        "<CdtrAcct><Id><IBAN>DE89370400440532013000</IBAN></Id></CdtrAcct>"
+        '<TrfdAmt><AmtWthCcy Ccy="EUR">12.50</AmtWthCcy></TrfdAmt>'
+        "<DbtrAcct><Id><Othr><Id>RTGS-EUR-RESERVE</Id></Othr></Id></DbtrAcct>"
+        "<SttlmDt>2099-01-05</SttlmDt></LqdtyCdtTrf></LqdtyCdtTrf></Document>"
+    )
