@@ -6,6 +6,7 @@ The method is that of `ledger_cost`: real ledgers get the same blocks in turn, i
 import gc
 from collections import defaultdict
 from collections.abc import Callable, Mapping
+from itertools import product
 from random import Random
 from statistics import median
 from typing import Any, Final
@@ -38,9 +39,10 @@ from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.node.core.events import CheckedBody
 from vectors.examples import CREATED_MS
 
-FEW: Final = 10
+BASELINES: Final = 10, 20
+"""The counts to compare with. Only the second needs separate records."""
 BLOCK_SIZE: Final = 5
-"""Transactions per measured block. With `FEW`, these blocks still fit into the controls record."""
+"""Transactions per measured block. After ten, these blocks still fit into the controls record."""
 _SETTLEMENT, _ATTESTER, _PAYEE = map(AccountId, account_ids(3))
 _NOW_MS: Final = CREATED_MS + 500
 _BLOCK: Final = int(RestrictionFlag.BLOCK_AMOUNT)
@@ -97,12 +99,12 @@ def fill_account(ledger: BenchLedger, count: int, rng: Random) -> None:
 
 
 def measure_actions(count: int, rounds: int) -> dict[tuple[str, str], list[float]]:
-    """Return the ledger's cost in µs per transaction and round, by action and "few" or "many"."""
+    """Return the ledger's cost in µs per transaction and round, by action and count."""
     case, rng = Case(10, rows=_ROWS, prefill=build_roles), Random(1)
     costs = defaultdict[tuple[str, str], list[float]](list)
-    with open_ledgers({"few": case, "many": case}, 3) as ledgers:
-        fill_account(ledgers["few"], FEW, rng)
-        fill_account(ledgers["many"], count, rng)
+    with open_ledgers({str(size): case for size in (*BASELINES, count)}, 3) as ledgers:
+        for size, ledger in ledgers.items():
+            fill_account(ledger, int(size), rng)
         gc.freeze()
         for _ in range(rounds):
             names = [rng.randbytes(32) for _ in range(BLOCK_SIZE)]
@@ -117,7 +119,7 @@ def measure_actions(count: int, rounds: int) -> dict[tuple[str, str], list[float
 
 
 def main(words: list[str]) -> int:
-    """Compare a settlement account that has many blocked amounts and holds with one that has ten,
+    """Compare a settlement account that has many blocked amounts and holds with one that has few,
     and a plain payment at level 10 with one at level 9.
     """
     parser = BenchParser("pooled", main.__doc__, has_json=False)
@@ -128,11 +130,9 @@ def main(words: list[str]) -> int:
         plain, admission_us = measure_rounds(ledgers, list_block_times(_NOW_MS, options.rounds, 10))
     comparisons = {"plain, level 10 ÷ 9": (plain["10"], plain["9"])}
     costs = measure_actions(options.count, 10 * options.rounds)
-    for action in ACTIONS:
-        comparisons[f"{action}, {options.count:,} ÷ {FEW}"] = (
-            costs[action, "many"],
-            costs[action, "few"],
-        )
+    for action, size in product(ACTIONS, BASELINES):
+        name = f"{action}, {options.count:,} ÷ {size}"
+        comparisons[name] = costs[action, str(options.count)], costs[action, str(size)]
     print(f"{'case':30}{'ledger':>8}{'ratio':>8}{'with admission':>16}")
     for name, (measured, baseline) in comparisons.items():
         pairs = list(zip(measured, baseline, strict=True))

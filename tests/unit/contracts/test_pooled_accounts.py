@@ -34,6 +34,7 @@ def test_beyond_the_limit_hits_overflow_and_the_attester_fills_the_controls_reco
     assert (s.read_totals(), s.blocks(s.alice)[OVERFLOW_REFERENCE]) == ({"EUR": 3}, 12)
 
 
+@pytest.mark.control("AML sanctions", "blocks beyond 512 on a settlement account need level 10")
 def test_upgrade_lets_a_full_account_block_what_it_refused(monkeypatch):
     monkeypatch.setattr(bounds, "POOLED_RESTRICTIONS_MAX", PLACES)
     s = PooledScenario(9)

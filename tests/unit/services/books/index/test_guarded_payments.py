@@ -1,7 +1,9 @@
 """The books service derives the blocks, roles and limit usage that level 8 changes implicitly."""
 
-from functools import cache
+from functools import cache, partial
+from itertools import chain
 from operator import attrgetter
+from random import Random
 from types import SimpleNamespace
 
 import pytest
@@ -16,6 +18,8 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions import NO_ACCOUNT, Ruling
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.node.maintenance.export.state_rows import iter_state_rows
+from tallystick.node.maintenance.export.tables import RESTRICTIONS
 from tallystick.services.books.index.projection.base_controls import write_base_controls
 from tallystick.services.compliance.cases.freezes import find_role_holder
 from tallystick.services.compliance.restrictions import (
@@ -29,10 +33,10 @@ from tests.books.ledgers import FakeLedger, load_books
 from tests.ledger_restrictions import list_restrictions
 from tests.vectors.levels import bound_grants, guarded_payments, pooled_accounts, separate_duties
 from tests.vectors.levels.controls import HELD
-from tests.vectors.levels.guarded_payments import SCREENING, GuardedScenario
+from tests.vectors.levels.guarded_payments import BLOCK, SCREENING, GuardedScenario
 from tests.vectors.levels.history_builder import ALDER, HistoryBuilder, genesis, vote_key
 from tests.vectors.levels.instructions import AUTHORIZED, DENY, MAY_HOLD, RELEASE
-from tests.vectors.levels.pauses import PAUSE, RESUME
+from tests.vectors.levels.pauses import END, FREEZE, PAUSE, RESUME
 
 
 def upgrade_with_paused_payments(builder):
@@ -137,9 +141,48 @@ def block_beyond_the_limit(builder):
     assert s.read_totals() == {"EUR": 19}
 
 
+def change_blocks_at_random(builder):
+    s, rng = pooled_accounts.PooledScenario(builder, 14), Random(1)
+    s.expect(s.issue(s.alice, 500, "JPY"), s.restrict(s.reviewer, s.blocked, FREEZE))
+    for _ in range(120):
+        amount, asset = rng.randint(1, 9), rng.choice(("EUR", "EUR", "JPY"))
+        held = s.split(s.alice, (s.savings, amount), (s.deputy, 1, asset), options=MAY_HOLD)
+        declined = s.transfer(s.alice, s.savings, amount)
+        reference = rng.choice([*s.blocks(s.alice), *map(s.digest, (held, declined) * 8)])
+        restrict = partial(
+            s.restrict, rng.choice((s.attester, s.reviewer)), s.alice, reference=reference
+        )
+        role_holder = rng.choice((s.alice, s.alice, NO_ACCOUNT))
+        moves = (
+            [restrict(BLOCK, asset=asset, amount_minor=rng.randint(1, 9))],
+            [restrict(RestrictionFlag.NO_CREDITS)],
+            [restrict(lift=rng.choice((BLOCK, 31)))],
+            [
+                s.restrict(s.reviewer, s.alice, lift=31, reference=name)
+                for name in (bytes(32), *rng.sample(list(s.blocks(s.alice)), 3))
+            ],
+            [s.seize(s.alder, s.alice, s.blocked, 1, reference=reference)],
+            [s.flag(held), held, s.pause(s.attester, held, END)],
+            [s.flag(declined), declined],
+            [
+                s.assign_bank_role(s.alder, "settlement-account", role_holder),
+                s.replace_seed(s.alice),
+            ],
+        )
+        if len(s.blocks(s.alice)) < 16:
+            moves = moves[:3] + moves[4:]
+        s.run(*chain(*rng.sample(moves, 3)))
+
+
 async def test_separate_blocks_match_the_ledger_at_level_10(database, monkeypatch):
     monkeypatch.setattr(bounds, "POOLED_BLOCKS_MAX", 20)
-    state, ledger = play(upgrade, upgrade, *pooled_accounts.SCENARIOS, block_beyond_the_limit)
+    state, ledger = play(
+        upgrade,
+        upgrade,
+        *pooled_accounts.SCENARIOS,
+        block_beyond_the_limit,
+        change_blocks_at_random,
+    )
     books = await load_books(database, ledger)
     builder = BaseStateBuilder()
     for key, value in state.records.items():
@@ -164,6 +207,17 @@ async def test_separate_blocks_match_the_ledger_at_level_10(database, monkeypatc
         cache = SimpleNamespace(tables=tables, shard=None)
         write_base_controls(connection, cache, builder.build(), 2**40, 0)
 
+    store = SimpleNamespace(scan=lambda prefix: ((prefix + key, b"") for key in state.records))
+    node = SimpleNamespace(
+        state=state, store=store, account=state.account, chain=state.chain, height=state.height
+    )
+    banks = {account.participant: "" for account in state.accounts.values()}
+    exported = [
+        row for name, rows in iter_state_rows(node, banks) if name is RESTRICTIONS for row in rows
+    ]
+    assert sorted((row[3], row[-3]) for row in exported if not row[1]) == sorted(
+        (row[1].hex(), row[4]) for row in expected
+    )
     assert await database.read(read_rows) == expected
     await database.write(start_from_base_state)
     assert await database.read(read_rows) == expected
