@@ -1,7 +1,7 @@
 """Selects the one instance of the fraud service that assesses payments and does background work.
 
-The others are hot standbys. They follow the ledger up to the recorded position, load the same
-lists, rules and models, and test their access to the validators.
+The others are hot standbys. They load the same lists, rules and models, and test their access to
+the validators. They keep no payment history.
 """
 
 import asyncio

@@ -75,8 +75,8 @@ class FraudConfig:
     legitimate payments reaches 75.
     """
     state: Path = Path("state/fraud.state")
-    """File in which the service saves account history at shutdown. It is read only if the database
-    has no snapshot.
+    """File in which releases up to 0.5.0 saved account history. It is imported if the database has
+    none. The service keeps its other local state in the same folder.
     """
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     """Minimum level to log."""

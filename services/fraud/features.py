@@ -2,7 +2,7 @@
 
 Live scoring, training and replay share this implementation. Its only inputs are payments in ledger
 order and block times, so the same payments always yield the same features, regardless of batching
-or restarts (see `PaymentHistory.dump`).
+or restarts.
 
 Amounts are compared with the account's own history, its limit and the asset's legal threshold,
 never with a fixed sum, so features mean the same in every asset. A new version only appends
@@ -10,15 +10,13 @@ features: the earlier ones keep their values, and earlier models keep their scor
 suspicious is left to `services.fraud.models`.
 """
 
-from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
-import msgspec
-from msgspec import Struct, field
+from msgspec import Struct
 from msgspec.structs import astuple
 
-from tallystick.common.errors import OperationalError, invariant
+from tallystick.common.errors import invariant
 from tallystick.common.time_units import DAY_MS, HOUR_MS
 from tallystick.services.fraud.account_profile import (
     DAYS,
@@ -31,6 +29,7 @@ from tallystick.services.fraud.account_profile import (
     merge_activities,
     record_counterparty,
 )
+from tallystick.services.fraud.activities import Activities, MemoryActivities, collect_party_keys
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 
 VERSION: Final = 2
@@ -42,8 +41,6 @@ PERCENT_MAX: Final = 100_000
 """Cap on percentage features: a ratio of 1,000 or more."""
 HISTORY_EXPIRY_MS: Final = 93 * DAY_MS
 """An account that has been inactive for this long is treated as new."""
-HISTORIES_MAX: Final = 2_000_000
-"""Maximum number of (account, asset) histories in memory. The longest inactive is evicted first."""
 JUST_BELOW_PERCENT: Final = 90
 """A payment of at least this percentage of the limit counts as "just below" the limit."""
 NEAR_THRESHOLD_PERCENT: Final = 80
@@ -51,12 +48,6 @@ NEAR_THRESHOLD_PERCENT: Final = 80
 as "near" it.
 """
 WEEK_MS: Final = 7 * DAY_MS
-
-
-class HistoryOutdated(Exception):
-    """Raised when a history that was saved with an earlier feature version lacks data that is now
-    required. The caller must rebuild the history from the ledger.
-    """
 
 
 class Features(Struct, frozen=True, array_like=True, gc=False):
@@ -176,26 +167,20 @@ def feature_values(features: Features, version: int) -> tuple[int, ...]:
 class PaymentHistory:
     """The payment history of all accounts, up to one ledger position."""
 
-    def __init__(self) -> None:
+    def __init__(self, activities: Activities | None = None) -> None:
         self.position = -1
         """Position of the last recorded payment."""
         self.time_ms = 0
         self.started_ms = 0
         """Time of the first recorded payment, or 0 if there is none."""
-        self._activities: OrderedDict[bytes, AccountActivity] = OrderedDict()
-        """Histories by account and asset, with the most recently active last."""
-        self._expired: OrderedDict[bytes, int] = OrderedDict()
-        """Time of the last payment of each evicted history, from which dormancy is measured."""
-        self.version = VERSION
-        """The latest feature version that this history can compute correctly."""
-
-    def require_version(self, version: int) -> None:
-        """Raise `HistoryOutdated` unless this history can compute the features of `version`."""
-        if self.version < version:
-            raise HistoryOutdated
+        self._activities: Activities = MemoryActivities() if activities is None else activities
 
     def __len__(self) -> int:
         return len(self._activities)
+
+    async def load(self, payments: Iterable[ObservedPayment]) -> None:
+        """Make the parties of these payments readable until the caller's next `await`."""
+        await self._activities.load(collect_party_keys(payments))
 
     def compute_features(self, payment: ObservedPayment) -> Features:
         """Compute a payment's features from the history recorded so far. The payment does not have
@@ -217,15 +202,19 @@ class PaymentHistory:
         payer_history = self.copy_history(payment.payer, payment, payment.payer_party.linked)
         return self.compute_features_with_history(payer_history, payment)
 
-    def adopt_activities(self, source: "PaymentHistory", keys: tuple[bytes, ...]) -> None:
+    async def adopt_activities(self, source: MemoryActivities, keys: tuple[bytes, ...]) -> None:
         """Replace the histories of these parties, and their payers' totals, from `source`."""
-        for key, activity in source._activities.items():
-            if key.startswith(keys):
+        await self._activities.load(source.keys())
+        for key, activity in source.items():
+            if not isinstance(activity, AccountActivity):
+                continue
+            pairs = {payee: activity.pairs[payee] for payee in keys if payee in activity.pairs}
+            current = self._activities.get(key)
+            if key.startswith(keys) or (pairs and current is None):
                 self._activities[key] = activity
-            elif pairs := {
-                payee: activity.pairs[payee] for payee in keys if payee in activity.pairs
-            }:
-                self._activities.setdefault(key, activity).pairs.update(pairs)
+            elif pairs and isinstance(current, AccountActivity):
+                current.pairs.update(pairs)
+                self._activities[key] = current
 
     def record_payment(self, payment: ObservedPayment) -> None:
         """Add a payment to the history. Payments must be added exactly once, in ledger order."""
@@ -239,23 +228,24 @@ class PaymentHistory:
         self.position = payment.position
         self.time_ms = payment.time_ms
         self.started_ms = self.started_ms or payment.time_ms
+        self.update_parties(payment)
+
+    def update_parties(self, payment: ObservedPayment) -> None:
+        """Add a payment to the activity of its payer and payee, without advancing the position."""
         payer = self._touch_account(payment.payer, payment)
         if payment.result.is_new:
             _record_attempt(payment, payer)
         if payment.result.moves_money:  # otherwise the payee may not even exist
             _record_transfer(payment, payer, self._touch_account(payment.payee, payment))
-        self._evict_histories()
 
     def activity(self, account: bytes, payment: ObservedPayment) -> AccountActivity | None:
         """Return an account's history in the payment's asset, or None if it has none or it has
         expired. The caller must not modify it.
         """
         activity = self._activities.get(_activity_key(account, payment))
-        return (
-            None
-            if activity is None or payment.time_ms - activity.last_ms > HISTORY_EXPIRY_MS
-            else activity
-        )
+        if not isinstance(activity, AccountActivity):
+            return None
+        return None if payment.time_ms - activity.last_ms > HISTORY_EXPIRY_MS else activity
 
     def copy_history(
         self, account: bytes, payment: ObservedPayment, linked: Sequence[bytes] = ()
@@ -263,7 +253,8 @@ class PaymentHistory:
         """Return an independent copy of an account's history, to which payments that are not on the
         ledger yet can be added. With `linked`, it has the payments of all those accounts instead.
         """
-        history = PaymentHistory()
+        entries = MemoryActivities()
+        history = PaymentHistory(entries)
         history.position, history.time_ms = self.position, self.time_ms
         history.started_ms = self.started_ms
         last_times_ms = {
@@ -276,12 +267,12 @@ class PaymentHistory:
         ]
         if activities:
             merged = merge_activities(activities)
-            history._activities[_activity_key(account, payment)] = merged
+            entries[_activity_key(account, payment)] = merged
             if len(last_times_ms) > 1:  # a customer is inactive only while all accounts are
                 merged.idle_ms = min(self._idle_ms(key, payment) for key in last_times_ms)
                 merged.woke_ms = payment.time_ms
         elif last_times_ms:
-            history._expired[_activity_key(account, payment)] = max(last_times_ms.values())
+            entries[_activity_key(account, payment)] = max(last_times_ms.values())
         return history
 
     def compute_features_with_history(
@@ -304,47 +295,12 @@ class PaymentHistory:
         """Remove the history of a payment's payee. This keeps a temporary copy of one payer's
         history from collecting other accounts.
         """
-        if payment.payee != payment.payer:
+        if payment.payee != payment.payer and isinstance(self._activities, MemoryActivities):
             self._activities.pop(_activity_key(payment.payee, payment), None)
 
-    def dump(self) -> bytes:
-        """Serialize the payment history, so that it can be loaded after a restart."""
-        activities = dict(self._activities)
-        expired = dict(self._expired)
-        return _ENCODER.encode(
-            _Dump(self.version, self.position, self.time_ms, activities, expired, self.started_ms)
-        )
-
-    @classmethod
-    def from_dump(cls, data: bytes) -> "PaymentHistory":
-        """Load a payment history that `dump` serialized.
-
-        Raises:
-            OperationalError: The data is invalid or has an unknown feature version. The caller must
-                then reread the ledger.
-        """
-        try:
-            dump = _DECODER.decode(data)
-        except msgspec.DecodeError as error:
-            raise OperationalError(f"cannot decode the saved payment history ({error})") from None
-        if dump.version not in NAMES_BY_VERSION:
-            raise OperationalError(
-                f"the saved payment history has feature version {dump.version}, but this "
-                f"release uses version {VERSION}"
-            )
-        history = cls()
-        history.position = dump.position
-        history.time_ms = dump.time_ms
-        history.started_ms = dump.started_ms
-        history._activities = OrderedDict(dump.pasts)
-        history._expired = OrderedDict(dump.expired)
-        history.version = dump.version
-        return history
-
     def _last_activity_ms(self, account: bytes, payment: ObservedPayment) -> int | None:
-        key = _activity_key(account, payment)
-        activity = self._activities.get(key)
-        return self._expired.get(key) if activity is None else activity.last_ms
+        entry = self._activities.get(_activity_key(account, payment))
+        return entry.last_ms if isinstance(entry, AccountActivity) else entry
 
     def _idle_ms(self, account: bytes, payment: ObservedPayment) -> int:
         """Return the length of the account's idle period that ends now or, if it is longer, of the
@@ -353,12 +309,12 @@ class PaymentHistory:
         last_ms = self._last_activity_ms(account, payment)
         idle_ms = 0 if last_ms is None else payment.time_ms - last_ms
         activity = self._activities.get(_activity_key(account, payment))
-        if activity is not None and activity.woke_ms > payment.time_ms - WEEK_MS:
+        if isinstance(activity, AccountActivity) and activity.woke_ms > payment.time_ms - WEEK_MS:
             return max(idle_ms, activity.idle_ms)
         return idle_ms
 
     def _touch_account(self, account: bytes, payment: ObservedPayment) -> AccountActivity:
-        """Mark an account as the most recently active, and return its possibly new history."""
+        """Mark an account as active and changed, and return its possibly new history."""
         activity = self.activity(account, payment)
         if activity is None:
             activity = AccountActivity(first_ms=payment.time_ms, last_ms=payment.time_ms)
@@ -369,21 +325,8 @@ class PaymentHistory:
             activity.idle_ms = idle_ms
             activity.woke_ms = payment.time_ms
         activity.last_ms = payment.time_ms
-        key = _activity_key(account, payment)
-        self._expired.pop(key, None)
-        self._activities[key] = activity
-        self._activities.move_to_end(key)
+        self._activities[_activity_key(account, payment)] = activity
         return activity
-
-    def _evict_histories(self) -> None:
-        while True:
-            key = next(iter(self._activities))
-            is_expired = self.time_ms - self._activities[key].last_ms > HISTORY_EXPIRY_MS
-            if not is_expired and len(self._activities) <= HISTORIES_MAX:
-                return
-            self._expired[key] = self._activities.pop(key).last_ms
-            if len(self._expired) > HISTORIES_MAX:
-                self._expired.popitem(last=False)
 
 
 def _activity_key(account: bytes, payment: ObservedPayment) -> bytes:
@@ -392,19 +335,6 @@ def _activity_key(account: bytes, payment: ObservedPayment) -> bytes:
 
 Inspector = Callable[[PaymentHistory, ObservedPayment], None]
 """A callback that reads the history just before a payment is added to it."""
-
-
-class _Dump(Struct, array_like=True):
-    version: int
-    position: int
-    time_ms: int
-    pasts: dict[bytes, AccountActivity]
-    expired: dict[bytes, int] = field(default_factory=dict)
-    started_ms: int = 0
-
-
-_ENCODER: Final = msgspec.msgpack.Encoder()
-_DECODER: Final = msgspec.msgpack.Decoder(_Dump)
 
 
 def _record_attempt(payment: ObservedPayment, payer: AccountActivity) -> None:

@@ -111,7 +111,11 @@ class FraudServiceStatus(Collector):
                 "1 while the service is following the books database and scoring payments.",
             ),
             ("active", not self.is_standby, "1 while this instance is not a standby."),
-            ("history_incomplete", self.is_history_incomplete, "1 while the books have a gap."),
+            (
+                "history_incomplete",
+                self.is_history_incomplete,
+                "1 until a gap is filled and scored.",
+            ),
             ("height", self.height, "Height up to which all payments have been processed."),
             (
                 "lag_seconds",

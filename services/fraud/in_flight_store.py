@@ -61,6 +61,8 @@ class InFlightStore:
 
 def delete_in_flight(connection: Connection, suffixes: Sequence[int], now_ms: int) -> None:
     """Delete the payments with these digest suffixes, and those whose assessments have expired."""
+    if connection.dialect.name != "postgresql":
+        return
     for batch in batched(suffixes):
         connection.execute(delete(IN_FLIGHT).where(IN_FLIGHT.c.digest_end.in_(batch)))
     connection.execute(

@@ -25,6 +25,7 @@ from tallystick.services.database.store.fraud_dispositions import (
 from tallystick.services.database.tables.fraud import NOTICES, SUPERVISOR
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.features import PaymentHistory
+from tallystick.services.fraud.history_store.temporary_store import open_temporary_activities
 from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.payment_source import iter_payment_batches
 from tallystick.services.fraud.training_examples import Example
@@ -102,12 +103,19 @@ async def load_ledger_examples(
     books: Books, settings: FeatureSettings | None = None
 ) -> list[Example]:
     """Return training examples for the payments on the ledger, in chronological order."""
+    async with open_temporary_activities() as activities:
+        return await _build_examples(books, settings, PaymentHistory(activities))
+
+
+async def _build_examples(
+    books: Books, settings: FeatureSettings | None, history: PaymentHistory
+) -> list[Example]:
     labels = await books.run_query(read_alert_labels)
-    history = PaymentHistory()
     reviewed_examples: list[Example] = []
     unreviewed_examples: deque[Example] = deque(maxlen=EXAMPLES_MAX)
     suspect_payer_days: set[tuple[bytes, int]] = set()
     async for payments in iter_payment_batches(books, _BATCH_SIZE, settings, with_parties=True):
+        await history.load(payments)
         for payment in map(ObservedPayment.between_parties, payments):
             if payment.result.is_new:
                 is_fraud = labels.is_fraud.get(payment.position)

@@ -23,6 +23,7 @@ from tallystick.services.database.store.customer_payments import (
     CustomerPayment,
     load_customer_payments,
 )
+from tallystick.services.database.tables.fraud import COUNTERPARTY_PREFIX
 from tallystick.services.fraud.payment_record import CustomerKind, ObservedPayment, Party
 from tallystick.services.personal_data.holdings import (
     CARRY_OVER_MS,
@@ -37,8 +38,6 @@ _KINDS: Final[dict[str | None, CustomerKind]] = {
     PERSON: CustomerKind.PERSON,
     ORGANIZATION: CustomerKind.BUSINESS,
 }
-_COUNTERPARTY_PREFIX: Final = b"\0"
-"""Keeps a party that another bank's message names from adding to a customer's history."""
 
 
 class CustomerLookup:
@@ -162,7 +161,7 @@ class CustomerLookup:
 def _describe_counterparty(row: CustomerPayment, account: bytes) -> Party:
     if row.counterparty is None:
         return Party(account, account, is_customer=False)
-    key = _COUNTERPARTY_PREFIX + row.counterparty
+    key = COUNTERPARTY_PREFIX + row.counterparty
     return Party(key, account, is_customer=False, kind=CustomerKind.UNKNOWN)
 
 

@@ -109,6 +109,11 @@ def fetch_payments_after(
     )
 
 
+def fetch_ledger_end(snapshot: ReadSnapshot) -> PaymentBatch:
+    """Return the empty batch after the latest block."""
+    return fetch_payments_after(snapshot, last_block_position(snapshot.as_of.height), 1)
+
+
 def fetch_payments_by_id(snapshot: ReadSnapshot, ids: Collection[bytes]) -> list[ObservedPayment]:
     """Return at least all outcomes of the payments with these ids, with parties, in order."""
     rows: list[Any] = []

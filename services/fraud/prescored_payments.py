@@ -47,6 +47,16 @@ class InFlightPayments:
             limit=PAYERS_MAX
         )
 
+    def replace_history(self, history: PaymentHistory) -> None:
+        """Count the same payments on top of another history."""
+        self.history = history
+        for in_flight in self._payers.values():
+            in_flight.history = None
+
+    def clear(self) -> None:
+        """Forget all payments."""
+        self._payers.clear()
+
     def compute_features(
         self, payment: ObservedPayment, inspect: Inspector | None = None
     ) -> Features:

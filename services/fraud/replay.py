@@ -18,6 +18,8 @@ from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.services.database.queries.index_ranges import administrative_condition
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.tables.fraud import LATE_MESSAGES
+from tallystick.services.fraud.features import PaymentHistory
+from tallystick.services.fraud.history_store.temporary_store import open_temporary_activities
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.half_space_trees import DIGEST
 from tallystick.services.fraud.models.model_store import load_model
@@ -74,13 +76,16 @@ async def replay_scores(
     by_customer = any(scored_range.by_customer for scored_range in recorded_ranges)
     changes = await books.run_query(_load_input_changes) if by_customer else _InputChanges()
     rescorer = _Rescorer(recorded_ranges, model_loader, changes)
-    async for payments in iter_payment_batches(books, _BATCH_SIZE, with_parties=by_customer):
-        if by_customer and payments:
-            span = payments[0].position, payments[-1].position
-            changes.recorded = await books.database.read(read_checksums, *span)
-        rescorer.rescore(list(map(settings.apply, payments)))
-        if not rescorer.pending_ranges:
-            break
+    async with open_temporary_activities() as activities:
+        rescorer.scorer.history = PaymentHistory(activities)
+        async for payments in iter_payment_batches(books, _BATCH_SIZE, with_parties=by_customer):
+            if by_customer and payments:
+                span = payments[0].position, payments[-1].position
+                changes.recorded = await books.database.read(read_checksums, *span)
+            await rescorer.scorer.load_history(payments)
+            rescorer.rescore(list(map(settings.apply, payments)))
+            if not rescorer.pending_ranges:
+                break
     mismatches, unverifiable = list[ScoredRange](), 0
     for recorded, digest in zip(recorded_ranges, rescorer.digests, strict=True):
         if replace(recorded, by_customer=True) != digest.to_range():
@@ -184,20 +189,23 @@ class _Rescorer:
         ]
         self.pending_ranges = deque(zip(recorded, self.digests, strict=True))
         self._model_loader = model_loader
-        self._scorer = PaymentScorer()
+        self.scorer = PaymentScorer()
+        by_account = (scored_range for scored_range in recorded if not scored_range.by_customer)
+        self.scorer.by_account_until = max(
+            (scored_range.until for scored_range in by_account), default=-1
+        )
 
     def rescore(self, payments: Sequence[ObservedPayment]) -> None:
         """Score the next payments with the model that each recorded range used, and hash them."""
         while payments and self.pending_ranges:
             recorded_range, digest = self.pending_ranges[0]
-            if not recorded_range.by_customer:
-                self._scorer.by_account_until = recorded_range.until
+            self.scorer.is_by_customer = bool(recorded_range.by_customer)
             start = bisect_right(payments, recorded_range.after, key=_get_position)
             end = bisect_right(payments, recorded_range.until, key=_get_position)
             for payment in payments[:start]:
-                self._scorer.update_without_scoring(payment)
-            self._scorer.set_models(self._model_loader(recorded_range.model), shadow=None)
-            scores = self._scorer.process_payments(payments[start:end]) if start < end else []
+                self.scorer.update_without_scoring(payment)
+            self.scorer.set_models(self._model_loader(recorded_range.model), shadow=None)
+            scores = self.scorer.process_payments(payments[start:end]) if start < end else []
             explained = self._changes.explain_differences(payments[:end], scores)
             self.explained[recorded_range].update(explained)
             if start < end:

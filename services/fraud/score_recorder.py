@@ -15,6 +15,7 @@ from zlib import crc32
 import msgspec
 from msgspec import Struct
 from sqlalchemy import Connection, bindparam, delete, func, insert, select, text, update
+from sqlalchemy.dialects import postgresql, sqlite
 
 from tallystick.common.time_units import HOUR_MS
 from tallystick.services.compliance.alerts import NewAlert, raise_alerts
@@ -22,15 +23,15 @@ from tallystick.services.database.store.fraud_dispositions import has_fraud_tabl
 from tallystick.services.database.tables.cases import HEADS
 from tallystick.services.database.tables.fraud import (
     HEALTH,
+    LATE_MESSAGES,
     NOTICES,
     SCORE_CHECKSUMS,
     SCORED_RANGES,
     Health,
-    lock_scores,
 )
+from tallystick.services.database.tables.gateway import GATEWAY
 from tallystick.services.fraud.features import NAMES, feature_values
 from tallystick.services.fraud.in_flight_store import delete_in_flight
-from tallystick.services.fraud.late_messages import expect_messages
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.payment_source import BEFORE_ALL
 from tallystick.services.fraud.scorer import ScoredPayment
@@ -208,17 +209,11 @@ class ResultBuffer:
         self.fraud_alerts, self.scored_ranges, self.written_until = [], {}, self.until
         self.rule_alerts, self.ordered, self.without_message, self.checksums = [], [], [], []
 
-    def follow(self, recorded_until: int) -> None:
-        """Discard the buffer if another instance has recorded all of it.
-
-        Raises:
-            RecordedScoresLost: As in `write_results`.
-        """
-        if recorded_until < self.written_until:
-            raise RecordedScoresLost
-        if recorded_until >= self.until and recorded_until > self.written_until:
-            self.until, self._score_digest, self._unexplained = recorded_until, None, []
-            self.mark_written()
+    def restart_at(self, recorded_until: int) -> None:
+        """Discard the buffer, and continue after the recorded position."""
+        self.until, self._score_digest, self._unexplained = recorded_until, None, []
+        self._hourly_alert_counts.clear()
+        self.mark_written()
 
     def _consume_hourly_quota(self, payment: ObservedPayment) -> bool:
         if payment.time_ms // HOUR_MS != self._hour:
@@ -231,15 +226,13 @@ def write_results(
     connection: Connection, buffer: ResultBuffer, health: Health, now_ms: int
 ) -> None:
     """Write the buffered alerts, score digests and health. The write is idempotent, and existing
-    alerts are never changed because an officer may have read them.
+    alerts are never changed because an officer may have read them. The caller holds `lock_scores`.
 
     Raises:
         RecordedScoresLost: Earlier results are missing from the database. Continuing would leave
             those payments permanently without alerts.
     """
-    lock_scores(connection)
-    if connection.dialect.name == "postgresql":
-        delete_in_flight(connection, buffer.ordered, now_ms)
+    delete_in_flight(connection, buffer.ordered, now_ms)
     if read_recorded_position(connection) < buffer.written_until:
         raise RecordedScoresLost
     for start in range(0, len(buffer.fraud_alerts), _BATCH_SIZE):
@@ -255,7 +248,7 @@ def write_results(
             # The alerts of a filled gap are behind the position up to which cases were opened.
             passed = update(HEADS).where(HEADS.c.model_position >= min(batch))
             connection.execute(passed.values(model_position=min(batch) - 1))
-    expect_messages(connection, buffer.without_message, now_ms)
+    _expect_messages(connection, buffer.without_message, now_ms)
     raise_alerts(connection, buffer.rule_alerts, buffer.vault)
     for scored_range in buffer.scored_ranges.values():
         connection.execute(_DELETE_RANGE, {"at": scored_range.after})
@@ -268,6 +261,22 @@ def write_results(
     connection.execute(delete(HEALTH))
     row = {"number": 1, "told_ms": now_ms, "health": msgspec.json.encode(health)}
     connection.execute(insert(HEALTH), row)
+
+
+def _expect_messages(
+    connection: Connection, payments: Sequence[ObservedPayment], now_ms: int
+) -> None:
+    """Record those of these payments without a message that went to the bank of the gateway."""
+    bank = connection.scalar(select(GATEWAY.c.bank)) if payments else None
+    rows = [
+        {"position": payment.position, "id": payment.missing_message, "payer": payment.payer}
+        for payment in payments
+        if payment.payee_bank == bank
+    ]
+    if rows:
+        dialect = postgresql if connection.dialect.name == "postgresql" else sqlite
+        statement = dialect.insert(LATE_MESSAGES).values(time_ms=now_ms)
+        connection.execute(statement.on_conflict_do_nothing(), rows)
 
 
 def read_recorded_position(connection: Connection) -> int:

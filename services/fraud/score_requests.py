@@ -65,7 +65,7 @@ BOOKS_LAG_MS_MAX: Final = 30_000
 """Books that are further behind count as down, and no payment is deferred for them."""
 NEW_PAYERS_MAX: Final = 20_000
 """Maximum number of remembered payers that the books have not indexed yet."""
-PAYERS_MAX: Final = 500_000
+PAYERS_MAX: Final = 50_000
 """Maximum number of payers whose bank and tier are cached."""
 
 _Verified: TypeAlias = tuple[CheckedBody, Outgoing]
@@ -125,19 +125,31 @@ class ScoreRequestHandler:
         self._rule_in_flight.mark_ordered(by_customer)
         return self._attester.get_signed_score(payment) if payment.result.is_new else None
 
+    def use_scorer(self, scorer: PaymentScorer) -> None:
+        """Assess with this scorer and its current history from now on."""
+        self._scorer = scorer
+        self._in_flight.replace_history(scorer.history)
+        self._rule_in_flight.replace_history(scorer.history)
+
     async def take_over(self, fence: Callable[[Connection], None]) -> None:
         """Count the payments that the previous instance assessed, and fence later assessments."""
-        self._scorer.settings.advance(self._scorer.history.position)
+        self._in_flight.clear()  # A standby does not learn which payments were ordered.
+        self._rule_in_flight.clear()
         for batch in await self._store.take_over(fence):
             payments = [payment for _, payment, _ in batch]
             accounts = await self._load_accounts(payments)
             customers = await self._read_customers(payments)
-            for digest, payment, time_ms in batch:
-                is_live = time_ms + self._attester.validity_ms >= self._scorer.history.time_ms
-                for leg in own_legs(payment) if is_live and payment.account in accounts else ():
-                    observed = self._build_observed_payment(0, digest, leg, accounts, time_ms)
-                    observed, _ = self._compute_features(observed, payment.id, customers)
-                    self._monitor.should_hold(observed, self._rule_in_flight)
+            live_since_ms = self._scorer.history.time_ms - self._attester.validity_ms
+            legs = [
+                leg
+                for digest, payment, time_ms in batch
+                if time_ms >= live_since_ms and payment.account in accounts
+                for leg in self._observe_legs(0, digest, payment, accounts, customers, time_ms)
+            ]
+            await self._load_history(legs)
+            for leg in legs:
+                self._compute_features(leg)
+                self._monitor.should_hold(leg, self._rule_in_flight)
 
     async def assess_held_payments(
         self,
@@ -153,7 +165,7 @@ class ScoreRequestHandler:
         accounts = await self._load_accounts(payments.values())
         customers = await self._read_customers(payments.values())
         await self._store.add(payments, self._ledger_time_ms(now_ms))
-        drafts = self._attest_payments(
+        drafts = await self._attest_payments(
             payments, accounts, now_ms, screening, (), customers, recorded
         )
         return [cast(Attest, TRANSACTION.decode(raw)) for raw in drafts]
@@ -232,7 +244,7 @@ class ScoreRequestHandler:
             payments_by_digest = {body.digest: payment for body, payment in verified}
             digests = {body.digest for body, _ in verified if body.raw in required_payments}
             await self._store.add(payments_by_digest, self._ledger_time_ms(now_ms))
-            drafts = self._attest_payments(
+            drafts = await self._attest_payments(
                 payments_by_digest, account_info, now_ms, screening_results, digests, customers, {}
             )
             attestations += await self._attester.add_external_signatures(drafts)
@@ -359,7 +371,7 @@ class ScoreRequestHandler:
                 )
         return names
 
-    def _attest_payments(
+    async def _attest_payments(
         self,
         payments: Mapping[TxDigest, Outgoing],
         account_info: Mapping[bytes, Payer],
@@ -377,9 +389,12 @@ class ScoreRequestHandler:
         assessed. A required assessment therefore expires soon, which stops the delayed payment.
         Any other lasts until the payment's deadline, or the payer could wait for a hit to expire.
         """
-        history = self._scorer.history
         now_ms = self._ledger_time_ms(now_ms)
-        self._scorer.settings.advance(history.position)
+        legs = {
+            digest: self._observe_legs(index, digest, payment, account_info, customers, now_ms)
+            for index, (digest, payment) in enumerate(payments.items())
+        }
+        await self._load_history([leg for group in legs.values() for leg in group])
         attestations: list[bytes] = []
         digests: list[TxDigest] = []
         held_digests = select_limit_holds(payments, customers)
@@ -393,24 +408,15 @@ class ScoreRequestHandler:
             if attestation is not None:
                 attestations.append(attestation)
                 continue
-            for leg in own_legs(payment):
-                # Until a payment is ordered, its position is its index in `digests`.
-                leg_payment = self._build_observed_payment(
-                    len(digests), digest, leg, account_info, now_ms
-                )
-                leg_payment, features = self._compute_features(leg_payment, payment.id, customers)
-                legs_with_features.append((leg_payment, features))
+            for leg in legs[digest]:
+                legs_with_features.append((leg, self._compute_features(leg)))
                 if screening_results is not None and self._monitor.should_hold(
-                    leg_payment, self._rule_in_flight
+                    leg, self._rule_in_flight
                 ):
                     held_digests.add(digest)
             digests.append(digest)
 
-        # Sort by score, so that each payment keeps its highest-scoring leg.
-        scored_legs = sorted(
-            self._scorer.score_batch(legs_with_features), key=lambda item: item.score
-        )
-        scores = {digests[item.payment.position]: item for item in scored_legs}
+        scores = self._score_highest_legs(legs_with_features, list(payments))
         for digest in digests:
             payer = payments[digest].account
             scored_payment = scores.get(digest)
@@ -433,15 +439,45 @@ class ScoreRequestHandler:
                 attestations.append(self._attester.attest_score(digest, scored_payment))
         return attestations
 
-    def _compute_features(
-        self, payment: ObservedPayment, payment_id: bytes, customers: CustomerLookup | None
-    ) -> tuple[ObservedPayment, Features]:
-        """Count a payment as in flight, and return it with its parties, and its features."""
-        if customers is not None:
-            payment = customers.add_parties(payment, payment_id, LATEST)
-            payment = self._scorer.settings.current.apply(payment)
-        by_customer = group_by_customer(payment).between_parties()
-        return payment, self._in_flight.compute_features(by_customer)
+    def _score_highest_legs(
+        self, legs: Sequence[tuple[ObservedPayment, Features]], digests: Sequence[TxDigest]
+    ) -> dict[TxDigest, ScoredPayment]:
+        scored_legs = sorted(self._scorer.score_batch(legs), key=lambda item: item.score)
+        return {digests[item.payment.position]: item for item in scored_legs}
+
+    async def _load_history(self, legs: Sequence[ObservedPayment]) -> None:
+        history = None
+        while history is not self._scorer.history:  # A rebuild may end during the read.
+            history = self._scorer.history
+            await history.load(legs)
+
+    def _compute_features(self, leg: ObservedPayment) -> Features:
+        """Count a leg as in flight, and return its features."""
+        return self._in_flight.compute_features(group_by_customer(leg).between_parties())
+
+    def _observe_legs(
+        self,
+        index: int,
+        digest: TxDigest,
+        payment: Outgoing,
+        account_info: Mapping[bytes, Payer],
+        customers: CustomerLookup | None,
+        now_ms: int,
+    ) -> list[ObservedPayment]:
+        """Return a payment's legs with their parties. Until it is ordered, its position is its
+        `index` in the request.
+        """
+        settings = self._scorer.settings
+        settings.advance(self._scorer.history.position)
+        legs = [
+            self._build_observed_payment(index, digest, leg, account_info, now_ms)
+            for leg in own_legs(payment)
+        ]
+        if customers is None:
+            return legs
+        return [
+            settings.current.apply(customers.add_parties(leg, payment.id, LATEST)) for leg in legs
+        ]
 
     def _build_observed_payment(
         self,

@@ -7,14 +7,13 @@ This module uses no clock or database, so a replay to the same position gives th
 """
 
 from collections import defaultdict, deque
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Mapping, Sequence
 
-import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
-from tallystick.common.errors import OperationalError
 from tallystick.services.database.tables.fraud import DriftedFeature, Reason
+from tallystick.services.fraud.activities import BY_ACCOUNT_SUFFIX
 from tallystick.services.fraud.drift import DRIFT_SAMPLE_SIZE, AnomalyRate, find_drifted_features
 from tallystick.services.fraud.explanations import explain_score
 from tallystick.services.fraud.features import Features, Inspector, PaymentHistory
@@ -37,12 +36,6 @@ class ScoredPayment(Struct, frozen=True, gc=False):
         return explain_score(self.features, self.model.feature_contributions(self.features))
 
 
-class _SavedState(NamedTuple):
-    history: bytes
-    trees: dict[int, bytes]
-    party_history: bytes | None = None
-
-
 class PaymentScorer:
     """The scoring state for one stream of payments: account history, models and drift
     statistics.
@@ -51,10 +44,12 @@ class PaymentScorer:
     def __init__(self, model: TrainedTrees | None = None) -> None:
         self.history = PaymentHistory()
         """The history by `Party`, in which each customer of a hub is separate."""
-        self._account_history: PaymentHistory | None = None
-        """The history by ledger account. None while it would equal `history`."""
         self.by_account_until = -1
-        """The position up to which an earlier release scored by ledger account."""
+        """The position up to which an earlier release scored by ledger account. Up to there,
+        `history` also has each payment under its accounts, with `BY_ACCOUNT_SUFFIX`.
+        """
+        self.is_by_customer = False
+        """Set by a replay for payments before that position which were scored by customer."""
         self.settings = SettingsLog()
         """The thresholds and kinds of customer, which callers apply to each payment first."""
         self.trees: defaultdict[int, OnlineTrees] = defaultdict(OnlineTrees)
@@ -74,14 +69,18 @@ class PaymentScorer:
         """The digest of the active model."""
         return DIGEST if self.model is None else self.model.digest
 
-    def set_models(self, model: TrainedTrees | None, shadow: TrainedTrees | None) -> None:
-        """Switch the active and shadow models, starting with the next payment.
+    def resume(self, history: PaymentHistory, trees: Mapping[int, OnlineTrees]) -> None:
+        """Continue from a stored history and its online models."""
+        self.history, self.trees = history, defaultdict(OnlineTrees, trees)
+        self.settings.rewind(history.position)
 
-        Raises:
-            HistoryOutdated: A model reads features that the loaded history cannot compute.
-        """
-        feature_versions = [candidate.feature_version for candidate in (model, shadow) if candidate]
-        self.history.require_version(max(feature_versions, default=1))
+    async def load_history(self, payments: Sequence[ObservedPayment]) -> None:
+        """Load what is needed to process these ordered payments."""
+        earlier = (payment for payment in payments if payment.position <= self.by_account_until)
+        await self.history.load([*payments, *map(_key_by_account, earlier)])
+
+    def set_models(self, model: TrainedTrees | None, shadow: TrainedTrees | None) -> None:
+        """Switch the active and shadow models, starting with the next payment."""
         old_digest = self.digest
         self.model = model
         self.shadow = shadow
@@ -144,7 +143,7 @@ class PaymentScorer:
     def update_without_scoring(self, payment: ObservedPayment) -> None:
         """Update the account history and the online model with a payment, without scoring it.
 
-        The resulting state is the same as after `take`.
+        The resulting state is the same as after `process_payment`.
         """
         if payment.result.is_new and (trees := self.trees[payment.bank]).should_learn(
             payment.time_ms
@@ -153,19 +152,14 @@ class PaymentScorer:
         self._record_payment(payment)
 
     def _compute_features(self, payment: ObservedPayment) -> Features:
-        if payment.position > self.by_account_until:
+        if self.is_by_customer or payment.position > self.by_account_until:
             return self.history.compute_customer_features(payment)
-        history = self.history if self._account_history is None else self._account_history
-        return history.compute_features(payment)
+        return self.history.compute_features(_key_by_account(payment))
 
     def _record_payment(self, payment: ObservedPayment) -> None:
-        by_party = payment.between_parties()
-        has_other_keys = by_party.payer != payment.payer or by_party.payee != payment.payee
-        if has_other_keys and self._account_history is None:
-            self._account_history = PaymentHistory.from_dump(self.history.dump())
-        if self._account_history is not None:
-            self._account_history.record_payment(payment)
-        self.history.record_payment(by_party)
+        self.history.record_payment(payment.between_parties())
+        if payment.position <= self.by_account_until:
+            self.history.update_parties(_key_by_account(payment))
 
     def list_drifted_features(self) -> tuple[DriftedFeature, ...]:
         """Return the features whose recent distribution has drifted from the approved model's
@@ -177,31 +171,10 @@ class PaymentScorer:
             else find_drifted_features(self.model.spread, self._recent_features)
         )
 
-    def dump(self) -> bytes:
-        """Serialize the account history and the online models, so that they can be loaded after a
-        restart.
-        """
-        trees = {bank: model.dump() for bank, model in sorted(self.trees.items())}
-        if self._account_history is None:
-            return msgspec.msgpack.encode((self.history.dump(), trees))
-        return msgspec.msgpack.encode((self._account_history.dump(), trees, self.history.dump()))
 
-    @classmethod
-    def from_bytes(cls, data: bytes) -> "PaymentScorer":
-        """Load a scorer that `dump` serialized. No trained model is selected yet.
-
-        Raises:
-            OperationalError: The data is invalid or has another feature version.
-        """
-        try:
-            history, trees, party_history = msgspec.msgpack.decode(data, type=_SavedState)
-        except msgspec.DecodeError as error:
-            raise OperationalError(f"cannot decode the saved payment history ({error})") from None
-        scorer = cls()
-        scorer.history = PaymentHistory.from_dump(party_history or history)
-        if party_history is not None:
-            scorer._account_history = PaymentHistory.from_dump(history)
-        scorer.trees.update(
-            {bank: OnlineTrees.from_bytes(saved_model) for bank, saved_model in trees.items()}
-        )
-        return scorer
+def _key_by_account(payment: ObservedPayment) -> ObservedPayment:
+    """Return the payment under keys that no party has. They differ in the asset, because an
+    activity also names its counterparties.
+    """
+    asset = payment.asset + BY_ACCOUNT_SUFFIX
+    return replace(payment, asset=asset, payer_party=None, payee_party=None)

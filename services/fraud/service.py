@@ -15,7 +15,6 @@ import structlog
 
 from tallystick.common.background_tasks import cancel_and_wait
 from tallystick.common.errors import OperationalError, require_present
-from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.process.supervisor import (
@@ -33,21 +32,21 @@ from tallystick.services.database.read_snapshot import Books
 from tallystick.services.fraud.active_instance import Job, run_when_active
 from tallystick.services.fraud.attestations import ScoreAttester
 from tallystick.services.fraud.config import FraudConfig, open_books_database
-from tallystick.services.fraud.features import VERSION, HistoryOutdated
+from tallystick.services.fraud.history_store.stored_history import HistoryOwner
 from tallystick.services.fraud.http import FraudHttpServer
 from tallystick.services.fraud.key_check import KeyCheck
 from tallystick.services.fraud.late_results import LateResults
 from tallystick.services.fraud.model_approval import DecisionLogReader, FileOpener, open_local_file
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.model_store import load_model
-from tallystick.services.fraud.monitoring.monitor import FEATURE_VERSION, start_monitor
-from tallystick.services.fraud.profile_snapshot import SNAPSHOT_FILE, load_state, save_state
+from tallystick.services.fraud.monitoring.monitor import start_monitor
 from tallystick.services.fraud.score_recorder import (
     RecordedScoresLost,
     ResultBuffer,
     read_recorded_position,
 )
 from tallystick.services.fraud.score_requests import ScoreRequestHandler
+from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.fraud.screening.composition import open_screener
 from tallystick.services.fraud.screening.control_sender import send_controls
 from tallystick.services.fraud.screening.enforcement import Control, HitEnforcement
@@ -55,7 +54,7 @@ from tallystick.services.fraud.screening.rescreening import BackgroundScreening
 from tallystick.services.fraud.screening.screener import Screener
 from tallystick.services.fraud.settings_log import load_settings_log
 from tallystick.services.fraud.settings_source import SettingsSource
-from tallystick.services.fraud.shared_files import SharedFiles, read_file
+from tallystick.services.fraud.shared_files import SharedFiles
 from tallystick.services.fraud.stream_scorer import ScoringStream
 from tallystick.services.fraud.validator_access import ValidatorAccess
 from tallystick.services.fraud.validator_polling import ValidatorPolling
@@ -112,16 +111,12 @@ async def serve_fraud(
     on_ready: Callable[[str], None],
     screener: Screener | None = None,
 ) -> None:
-    """Score payments and serve requests until cancelled, then save the results and state. Raise
+    """Score payments and serve requests until cancelled, then save the results. Raise
     `OperationalError` if the service cannot start.
     """
-    version_min = 1
     while True:
         try:
-            await _resume_service(config, books, signer, on_ready, version_min, screener)
-        except* HistoryOutdated:
-            # A model needs newer features, so restart and rebuild the saved history.
-            version_min = VERSION
+            await _resume_service(config, books, signer, on_ready, screener)
         except* RecordedScoresLost:
             log.warning("the books' database has lost scores: these payments are scored again")
         except* Unreachable:
@@ -133,17 +128,13 @@ async def _resume_service(
     books: Books,
     signer: Signer | None,
     on_ready: Callable[[str], None],
-    version_min: int,
     screener: Screener | None,
 ) -> None:
     """Run the service, resuming from the last position recorded in the database."""
     database = (books if screener is None else screener.books).database  # never a replica
     await write_when_reachable(books.database, initialize_store, books.genesis)
-    snapshot = await database.read(read_file, SNAPSHOT_FILE)
     recorded_position = await database.read(read_recorded_position)
-    network_hash = genesis_hash(books.genesis)
-    scorer = load_state(config.state, network_hash, recorded_position, version_min, snapshot)
-    del snapshot
+    scorer = PaymentScorer()
     vault = None if screener is None else screener.vault
     results = ResultBuffer(recorded_position, config.notice_from * 100, vault)
     scorer.settings = await database.read(load_settings_log, config.settings_log)
@@ -162,6 +153,7 @@ async def _resume_service(
     stream = ScoringStream(
         books, scorer, results, handler, monitor=monitor, screener=screener, settings=settings
     )
+    stream.owner = HistoryOwner(f"fraud {config.account}", config.state)
     stream.is_recording, stream.progress.is_standby = False, True
     approvals = DecisionLogReader(
         config.models, config.keys, config.trusted_until, open_file=files.open
@@ -182,7 +174,8 @@ async def _resume_service(
             FraudHttpServer(stream.progress, handler, config.listen), stream, jobs, on_ready
         )
     except asyncio.CancelledError:
-        await _save_state(config, network_hash, stream, screener)
+        if screener is not None:
+            await screener.flush_findings_or_log()
         raise
     finally:
         await access.close()
@@ -198,7 +191,7 @@ async def _plan_instance_jobs(
 ) -> list[Job]:
     """Load the lists. Return the jobs that follow them, and that compete for the lease."""
     lease = Lease(
-        database, f"fraud {config.account}", measure_impairment=stream.progress.measure_impairment
+        database, stream.owner.lease_name, measure_impairment=stream.progress.measure_impairment
     )
     account = bytes.fromhex(config.account)
     active_jobs: list[Job] = []
@@ -255,17 +248,6 @@ async def _serve(
         await cancel_and_wait(task)
 
 
-async def _save_state(
-    config: FraudConfig, network_hash: bytes, stream: ScoringStream, screener: Screener | None
-) -> None:
-    if screener is not None:
-        await screener.flush_findings_or_log()
-    if stream.is_recorded:
-        save_state(config.state, network_hash, stream.scorer)
-        with suppress(OperationalError):
-            await stream.save_snapshot()
-
-
 async def _notify_when_started(stream: ScoringStream) -> None:
     """Tell systemd once the service has caught up and has tried every validator. A validator that
     is down must not keep later units from starting.
@@ -297,8 +279,6 @@ async def _poll_approvals(
 def _apply_active_rules(stream: ScoringStream) -> None:
     stream.monitor.reload()
     stream.progress.rule_errors = len(stream.monitor.errors)
-    if stream.monitor.active:
-        stream.scorer.history.require_version(FEATURE_VERSION)
 
 
 def apply_approved_models(

@@ -35,7 +35,11 @@ class SettingsLog:
     """Applies to each payment, in ledger order, the settings that were in force at its position."""
 
     def __init__(self, content: bytes = b"") -> None:
+        self._restart(content)
+
+    def _restart(self, content: bytes) -> None:
         self.content = b""
+        self._applied_after = -1
         self._pending: deque[_Change] = deque()
         self.extend(content)
         self._kinds: dict[bytes, CustomerKind] = {}
@@ -57,8 +61,14 @@ class SettingsLog:
         """Make `current` the settings of the payments after `position`."""
         while self._pending and self._pending[0].after <= position:
             change = self._pending.popleft()
+            self._applied_after = change.after
             self._kinds.update(change.kinds)
             self.current = FeatureSettings(change.thresholds, self._kinds)
+
+    def rewind(self, position: int) -> None:
+        """Allow the payments after `position` to be processed again."""
+        if self._applied_after > position:
+            self._restart(self.content)
 
     def record(self, settings: FeatureSettings, scored_until: int) -> None:
         """Make `settings` apply to the payments that have not been scored yet.

@@ -9,7 +9,7 @@ import asyncio
 import math
 import time
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -19,7 +19,6 @@ from sqlalchemy import Connection
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.genesis import genesis_hash
 from tallystick.server.http.readiness import DATABASE_UNAVAILABLE
 from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.read_snapshot import Books
@@ -30,11 +29,23 @@ from tallystick.services.database.tables.fraud import (
 )
 from tallystick.services.fraud.drift import DRIFT_SAMPLE_MIN
 from tallystick.services.fraud.health import FraudServiceStatus
+from tallystick.services.fraud.history_store.heads import needs_preparation
+from tallystick.services.fraud.history_store.stored_history import (
+    HistoryOwner,
+    Step,
+    StoredHistory,
+    do_nothing,
+)
+from tallystick.services.fraud.in_flight_store import delete_in_flight
 from tallystick.services.fraud.late_messages import LateMessageMonitor
 from tallystick.services.fraud.monitoring.monitor import RuleMonitor
 from tallystick.services.fraud.payment_record import ObservedPayment
-from tallystick.services.fraud.payment_source import poll_payments
-from tallystick.services.fraud.profile_snapshot import SNAPSHOT_FILE, encode_state
+from tallystick.services.fraud.payment_source import (
+    PaymentBatch,
+    fetch_ledger_end,
+    fetch_payments_after,
+    poll_payments,
+)
 from tallystick.services.fraud.score_recorder import (
     RecordedScoresLost,
     ResultBuffer,
@@ -46,8 +57,9 @@ from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.fraud.screening.incoming_payments import screen_credited_accounts
 from tallystick.services.fraud.screening.late_screening import screen_ordered_payments
 from tallystick.services.fraud.screening.screener import Screener
+from tallystick.services.fraud.settings_log import SettingsLog
 from tallystick.services.fraud.settings_source import SettingsSource
-from tallystick.services.fraud.shared_files import LogConflict, store_files
+from tallystick.services.fraud.shared_files import LogConflict
 from tallystick.services.sql.changes import Topic
 from tallystick.services.sql.leases import LeaseLost
 
@@ -65,10 +77,6 @@ BACKOFF_FACTOR: Final = 5
 """Back-off factor. After waiting for the CPU, the stream sleeps for this multiple of the wait time,
 or of its work time if that is shorter.
 """
-SNAPSHOT_INTERVAL_S: Final = 300
-"""Minimum interval between snapshots. It grows, so that they take at most 0.3 % of the time."""
-SNAPSHOT_BYTES_MAX: Final = 2**29
-"""Size above which a snapshot is not stored in the database, whose values end at 1 GB."""
 
 log = structlog.get_logger("fraud")
 
@@ -90,23 +98,26 @@ class ScoringStream:
         self.scorer = scorer
         self.monitor = monitor or RuleMonitor()
         self.progress = FraudServiceStatus()
+        self.owner = HistoryOwner()
         self.is_recording = True
-        """False in a standby, which processes only the payments that another has recorded."""
+        """False in a standby, which processes only recorded payments that the history lacks."""
         self.has_caught_up = False
         """Whether the stream has reached its end since it started or took over."""
         self.changes = books.database.watch(Topic.LEDGER, Topic.SCORES)
         self._books = books
         self._primary = (books if screener is None else screener.books).database
         self._settings = settings
-        self._fence: Callable[[Connection], None] = lambda _: None
+        self._fence: Step = do_nothing
         self._step_lock = asyncio.Lock()
-        self._snapshot_due_s = time.monotonic() + SNAPSHOT_INTERVAL_S
+        self._stored: StoredHistory | None = None
+        self._outdated: StoredHistory | None = None
+        """The history that serves assessments while `_stored` is rebuilt."""
+        self._is_preparing = False
+        """Whether this standby is bringing the history up to the recorded position."""
         self._results = results
         self._late_messages = LateMessageMonitor(books, scorer, self.monitor, results.vault)
         self._handler = handler
         self._screener = screener
-        self._position = scorer.history.position
-        self._gap_ends: tuple[int, ...] = ()
         self._last_write_s = -math.inf
         self._backoff_s = 0.0
 
@@ -130,14 +141,12 @@ class ScoringStream:
             elif self.progress.is_caught_up:
                 await asyncio.sleep(self._backoff_s)
 
-    async def take_over(self, fence: Callable[[Connection], None]) -> None:
+    async def take_over(self, fence: Step) -> None:
         """Start recording where the previous instance stopped. `fence` guards every write."""
         async with self._step_lock:
             self._fence = fence
-            await self._books.database.write(fence)
+            await self.open_history(fence)
             await self._follow_recorded_position()
-            if not self.is_recorded:  # Otherwise the history and the store would share payments.
-                await self.write_results()
             if self._handler is not None:
                 await self._handler.take_over(fence)
             if self._settings is not None:
@@ -149,7 +158,7 @@ class ScoringStream:
         """Write the pending results, and continue as a standby."""
         async with self._step_lock:
             was_recording, self.is_recording = self.is_recording, False
-            if was_recording:
+            if was_recording and self._stored is not None:
                 await self.write_results()
 
     @property
@@ -157,15 +166,30 @@ class ScoringStream:
         """Whether the results of all payments in the history are stored."""
         return self._results.until == self._results.written_until
 
-    async def save_snapshot(self) -> None:
-        """Store the history in the database, if a start can resume from it."""
-        if self.has_caught_up and self.is_recorded:
-            started_s = time.monotonic()
-            content = encode_state(genesis_hash(self._books.genesis), self.scorer)
-            duration_s = max(1.0, time.monotonic() - started_s)
-            self._snapshot_due_s = started_s + SNAPSHOT_INTERVAL_S * duration_s
-            if len(content) <= SNAPSHOT_BYTES_MAX:
-                await self._primary.write_durably(store_files, {SNAPSHOT_FILE: content})
+    async def open_history(self, fence: Step = do_nothing) -> StoredHistory:
+        """Discard the history in memory, and become the writer of the stored one."""
+        self._close_history()
+        head, outdated = await self.owner.claim_heads(self._books, fence)
+        assessor, database = self.scorer, self._books.database
+        if outdated is not None:
+            log.warning("the payment history is rebuilt; assessments use the old one meanwhile")
+            assessor = PaymentScorer(self.scorer.model)
+            assessor.settings = SettingsLog(self.scorer.settings.content)
+            self._outdated = await StoredHistory.open(database, outdated, assessor)
+        self._stored = await StoredHistory.open(database, head, self.scorer)
+        self.monitor.reset_quotas()
+        if self._handler is not None:
+            self._handler.use_scorer(assessor)
+        return self._stored
+
+    def _close_history(self) -> None:
+        for stored in filter(None, (self._stored, self._outdated)):
+            stored.cache.close()
+        self._stored = self._outdated = None
+        self._is_preparing = False
+
+    async def _get_or_open_history(self) -> StoredHistory:
+        return self._stored or await self.open_history(self._fence)
 
     def report_failure(self, error: str) -> None:
         """Make the service unready until the next step succeeds."""
@@ -174,74 +198,140 @@ class ScoringStream:
         self.progress.blocked_reason = DATABASE_UNAVAILABLE
 
     async def _run_step(self) -> bool:
+        for stored in filter(None, (self._stored, self._outdated)):
+            stored.cache.evict()
         if not self.is_recording:
-            await self._follow_recorded_position()
-        else:
-            if self.progress.blocked_reason:  # Reading on instead would use unbounded memory.
-                await self.write_results()
-            if self._settings is not None:
-                await self._settings.record(self._primary, self._results.until)
+            return await self._run_standby_step()
+        if self.progress.blocked_reason:  # Reading on instead would use unbounded memory.
+            await self.write_results()
+        if self._settings is not None:
+            await self._settings.record(self._primary, self._results.until)
+        if self._outdated is not None:
+            if not await self._advance_outdated_history(self._outdated):
+                return False
+            self.has_caught_up = True
         is_caught_up = await self.process_next_batch()
         self.has_caught_up |= is_caught_up
         if self.is_recording and self._is_write_due():
             await self.write_results()
-        if self.is_recording and self.has_caught_up and self._late_messages.is_due:
+        is_current = self.has_caught_up and self._outdated is None
+        if self.is_recording and is_current and self._late_messages.is_due:
             await self.monitor_late_messages()
-        if time.monotonic() >= self._snapshot_due_s:
-            await self.save_snapshot()
         return is_caught_up
+
+    async def _run_standby_step(self) -> bool:
+        """Follow the ledger's height. While an earlier release records the scores, also prepare the
+        history, so that a takeover does not wait for it.
+        """
+        if not self._is_preparing:
+            self._close_history()
+        await self._follow_recorded_position()
+        if self._stored is None and await self._primary.read(
+            needs_preparation, self.owner.lease_name
+        ):
+            await self.open_history(self.owner.check_unattended)
+            self._is_preparing = True
+        if self._stored is not None and self._outdated is None:
+            is_caught_up = not self._stored.has_changes and await self.process_next_batch()
+            await self._stored.write()
+            if not is_caught_up:
+                return False
+        self._close_history()
+        batch = await self._books.run_query(fetch_ledger_end)
+        self._follow_ledger(batch)
+        self.progress.height, self.progress.lag_ms = batch.as_of.height, 0
+        self.has_caught_up = True
+        return True
+
+    async def _advance_outdated_history(self, outdated: StoredHistory) -> bool:
+        """Screen a batch of new payments, and add it to the history that serves assessments during
+        a rebuild. Return whether that has caught up. The rebuild raises their other alerts.
+        """
+        scorer = outdated.scorer
+        scorer.set_models(self.scorer.model, None)
+        scorer.settings.extend(self.scorer.settings.content)
+        batch = await self._books.run_query(
+            fetch_payments_after, outdated.read_until, PAYMENTS_MAX, with_parties=True
+        )
+        self._follow_ledger(batch)
+        await self._screen_missed_payments(batch.payments)
+        await scorer.load_history(batch.payments)
+        for payments in _iter_slices(batch.payments):
+            self._add_without_scoring(scorer, list(map(scorer.settings.apply, payments)))
+            await asyncio.sleep(0)
+        outdated.read_until = max(outdated.read_until, batch.until)
+        ordered = [payment.digest_end for payment in batch.payments]
+        await outdated.write(
+            self._fence, lambda connection: delete_in_flight(connection, ordered, unix_ms())
+        )
+        return batch.is_caught_up
+
+    def _end_rebuild_if_complete(self, stored: StoredHistory) -> None:
+        outdated = self._outdated
+        if outdated and stored.read_until >= outdated.scorer.history.position:
+            log.info("the payment history has been rebuilt")
+            stored.replaced, self._outdated = outdated.head.number, None
+            if self._handler is not None:
+                self._handler.use_scorer(self.scorer)
+
+    def _follow_ledger(self, batch: PaymentBatch) -> None:
+        self.progress.is_history_incomplete = bool(batch.gap_ends or self._outdated)
+        if self._handler is not None:
+            self._handler.update_from_block(batch)
 
     async def _follow_recorded_position(self) -> None:
         recorded_until = await self._primary.read(read_recorded_position)
         if self._settings is not None:
             await self._settings.synchronize(self._primary)
         self.scorer.by_account_until = await self._primary.read(read_last_account_score)
-        self._results.follow(recorded_until)
+        self._results.restart_at(recorded_until)
 
     async def process_next_batch(self) -> bool:
         """Process the next batch of payments, and return whether the stream has caught up."""
-        batch = await self._books.run_query(poll_payments, self._position, PAYMENTS_MAX)
+        stored = await self._get_or_open_history()
+        batch = await self._books.run_query(poll_payments, stored.read_until, PAYMENTS_MAX)
         if batch is None:
             return True
-        self.progress.is_history_incomplete = bool(batch.gap_ends)
-        filled_gaps, self._gap_ends = {*self._gap_ends} - {*batch.gap_ends}, batch.gap_ends
-        if filled_gaps:  # If later payments were scored, the books service discards their scores.
-            self._position = self.scorer.history.position
+        self._follow_ledger(batch)
+        if stored.follow_gaps(batch.gap_ends):
+            stored.read_until = self.scorer.history.position
             return False
         is_caught_up, until = batch.is_caught_up, self._results.until
         if not self.is_recording and batch.payments and batch.payments[-1].position > until:
             recorded = [payment for payment in batch.payments if payment.position <= until]
             batch, is_caught_up = replace(batch, payments=recorded, until=until), True
-        if self._handler is not None:
-            self._handler.update_from_block(batch)
         await self._screen_missed_payments(batch.payments)
+        await self.scorer.load_history(batch.payments)  # Only this task evicts entries.
         started_s = time.monotonic()
         cpu_started_s = time.process_time()
-        start = 0
-        while start < len(batch.payments):  # A slice never ends between the legs of a payment.
-            last_position = batch.payments[start : start + SLICE_SIZE][-1].position
-            end = bisect_right(batch.payments, last_position, key=lambda payment: payment.position)
-            self._process_payments(batch.payments[start:end])
-            start = end
+        for payments in _iter_slices(batch.payments):
+            self._process_payments(payments)
+            stored.read_until = payments[-1].position
+            self._end_rebuild_if_complete(stored)
             await asyncio.sleep(0)
         cpu_time_s = time.process_time() - cpu_started_s
         waited_s = max(0.0, time.monotonic() - started_s - cpu_time_s)
         self._backoff_s = BACKOFF_FACTOR * min(cpu_time_s, waited_s)
-        self._position = max(self._position, batch.until)
+        stored.read_until = max(stored.read_until, batch.until)
+        self._end_rebuild_if_complete(stored)
+        self._follow_ledger(batch)
         if batch.is_caught_up:
             self.progress.height = batch.as_of.height
         else:
-            self.progress.height = max(0, decode_position(self._position).height - 1)
+            self.progress.height = max(0, decode_position(stored.read_until).height - 1)
         lag_ms = batch.as_of.time_ms - self.scorer.history.time_ms
         self.progress.lag_ms = 0 if is_caught_up else lag_ms
         return is_caught_up
 
     async def monitor_late_messages(self) -> None:
         """Apply the rules to payments whose messages have arrived since they were scored."""
-        self.progress.rule_alerts += await self._late_messages.run_round(self._fence)
+        stored = await self._get_or_open_history()
+        if stored.has_changes:
+            await self.write_results()
+        self.progress.rule_alerts += await self._late_messages.run_round(stored, self._fence)
 
     async def write_results(self) -> None:
-        """Write pending results and the service's health to the database. If that fails, raise
+        """Write pending results, the history and the service's health. If that fails, raise
         `OperationalError` and keep the results for a retry.
         """
         while self._results.explain_next_alert():  # noqa: ASYNC110  # requests are served between steps
@@ -249,10 +339,10 @@ class ScoringStream:
         health = self._update_health()
 
         def write(connection: Connection) -> None:
-            self._fence(connection)
             write_results(connection, self._results, health, unix_ms())
 
-        await self._books.database.write(write)
+        stored = await self._get_or_open_history()
+        await stored.write(self._fence, write)
         self._results.mark_written()
         self._last_write_s = time.monotonic()
 
@@ -274,10 +364,7 @@ class ScoringStream:
         recorded_count = bisect_right(
             payments, self._results.until, key=lambda payment: payment.position
         )
-        for payment in payments[:recorded_count]:
-            self.scorer.update_without_scoring(payment)
-            if self._handler is not None:
-                self._handler.mark_ordered(payment)
+        self._add_without_scoring(self.scorer, payments[:recorded_count])
         if new_payments := payments[recorded_count:]:
             scores = self.scorer.process_payments(new_payments, self.monitor.queue_alerts)
             alerts = self.monitor.drain_alerts()
@@ -298,12 +385,19 @@ class ScoringStream:
                     self.progress.alert_count += 1
             self._results.ordered += [payment.digest_end for payment in new_payments]
             self.progress.payments += len(new_payments)
-        self._position = payments[-1].position
+
+    def _add_without_scoring(
+        self, scorer: PaymentScorer, payments: Sequence[ObservedPayment]
+    ) -> None:
+        for payment in payments:
+            scorer.update_without_scoring(payment)
+            if self._handler is not None:
+                self._handler.mark_ordered(payment)
 
     def _is_write_due(self) -> bool:
         last_health = self.progress.health
         has_changes = (
-            self._results.scored_ranges
+            (self._stored is not None and self._stored.has_changes)
             or last_health is None
             or last_health.model != self.scorer.digest.hex()
         )
@@ -336,6 +430,16 @@ class ScoringStream:
                 model=health.model[:12],
             )
         return health
+
+
+def _iter_slices(payments: Sequence[ObservedPayment]) -> Iterator[Sequence[ObservedPayment]]:
+    """Yield about `SLICE_SIZE` payments at a time, and never part of one payment's legs."""
+    start = 0
+    while start < len(payments):
+        last_position = payments[start : start + SLICE_SIZE][-1].position
+        end = bisect_right(payments, last_position, key=lambda payment: payment.position)
+        yield payments[start:end]
+        start = end
 
 
 def _has_drift(health: Health) -> bool:

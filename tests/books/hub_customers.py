@@ -8,14 +8,13 @@ from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 
 from msgspec import structs
-from sqlalchemy import insert
+from sqlalchemy import insert, update
 
 from tallystick.contracts.aml.measures.assessments import MONITORING
 from tallystick.network.iso20022.values import Agent
 from tallystick.network.proofs.governance_records import ATTESTER, SETTLEMENT_ACCOUNT
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.transactions import ChangePolicy, LinkCustomer, NewRole, Payment
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
 from tallystick.network.wire.transactions.envelope import NO_ACCOUNT
@@ -27,13 +26,14 @@ from tallystick.services.database.store.customer_payments import (
     CustomerPayment,
     add_customer_payments,
 )
+from tallystick.services.database.tables.fraud import HISTORY_HEADS
 from tallystick.services.database.tables.gateway import GATEWAY
 from tallystick.services.database.visibility import Officer, Viewer, require_officer
 from tallystick.services.fraud.attestations import ScoreAttester
 from tallystick.services.fraud.monitoring.monitor import RuleMonitor
-from tallystick.services.fraud.profile_snapshot import load_state, save_state
 from tallystick.services.fraud.score_recorder import ResultBuffer, read_recorded_position
 from tallystick.services.fraud.score_requests import ScoreRequestHandler
+from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.fraud.stream_scorer import ScoringStream
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, MessageAcknowledgement
 from tallystick.services.iso.messages.customer_limits import CustomerLimit, LimitTable
@@ -143,18 +143,17 @@ class HubBank:
         await self.restart_service(with_state=False)
 
     async def restart_service(self, with_state: bool = True) -> None:
-        path, network = self.folder / "fraud.state", genesis_hash(self.ledger.genesis)
-        path.unlink(missing_ok=True)
-        if with_state:
-            save_state(path, network, self.stream.scorer)
-        position = await self.database.read(read_recorded_position)
-        scorer = load_state(path, network, position)
-        assert (scorer.history.position > 0) == with_state
+        if not with_state:
+            retire = update(HISTORY_HEADS).values(state="retired")
+            await self.database.write(lambda connection: connection.execute(retire).rowcount)
+        position, scorer = await self.database.read(read_recorded_position), PaymentScorer()
         signer = LocalSigner(derive_spend_key(self.attester.key).secret)
         attester = ScoreAttester(self.ledger.genesis, self.attester.account, signer)
         self.handler = ScoreRequestHandler(self.books, scorer, attester, self.monitor)
         results = ResultBuffer(position, 10_001, self.vault)
         self.stream = ScoringStream(self.books, scorer, results, self.handler, monitor=self.monitor)
+        await self.stream.open_history()
+        assert (scorer.history.position > 0) == with_state
 
     async def check(self, *orders: OutgoingPayment) -> list[str | None]:
         """Store the messages, and return the reason code of each that a limit rejects."""

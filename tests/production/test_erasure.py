@@ -76,8 +76,7 @@ def test_customer_is_erased_from_cases_approvals_and_screening(
     bank.run("personal-data", "erase", *subject, "--yes", "--certificate", str(tmp_path / "done"))
     config.unlink()
 
-    # The periodic snapshot of fraud histories may keep the id. See docs/limitations.md.
-    assert list_tables_with(bank, ids) - {"fraud_files"} == {"people_erased"}
+    assert list_tables_with(bank, ids) == {"people_erased"}
     for folder in ("out", "received", "booked"):
         hub.find_messages(folder)  # the hub collects its files
     texts = NAME.lower().encode(), customer.iban.lower().encode()

@@ -11,6 +11,7 @@ import msgspec
 from sqlalchemy import Connection, bindparam, delete, select, tuple_, update
 from sqlalchemy.dialects import postgresql, sqlite
 
+from tallystick.services.database.store.fraud_histories import erase_histories
 from tallystick.services.database.tables.customers import CUSTOMER_LIMITS, CUSTOMER_PAYMENTS
 from tallystick.services.personal_data.identifiers import name_identifier
 from tallystick.services.personal_data.name_index import read_identifiers
@@ -168,6 +169,7 @@ def _erase_subject(connection: Connection, subject: DataSubject) -> int:
     """Remove a person from their payments. The rest of a row stays, because monitoring would
     otherwise count the payment for the account through which the gateway pays.
     """
+    erase_histories(connection, subject.ids)
     statement = update(CUSTOMER_PAYMENTS)
     personal_fields = CustomerPayment._field_defaults | {"sealed": b""}
     is_customer = _COLUMNS.person.in_(subject.ids)

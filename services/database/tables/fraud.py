@@ -119,8 +119,56 @@ LATE_MESSAGES: Final = Table(
     Column("payer", LargeBinary, nullable=False),
     Column("time_ms", Number, nullable=False),
     Column("is_monitored", Boolean),
+    Column("repaired_history", Number),
 )
-"""The incoming payments that were scored at `time_ms`, before the gateway had their messages."""
+"""The incoming payments that were scored at `time_ms`, before the gateway had their messages.
+
+`repaired_history` is the newest history in which the payment was moved to its customer.
+"""
+Index("fraud_late_messages_time", LATE_MESSAGES.c.time_ms)
+
+HISTORY_HEADS: Final = Table(
+    "fraud_history_heads",
+    STORE_METADATA,
+    Column("number", Number, primary_key=True, autoincrement=False),
+    Column("owner", String(128), nullable=False),
+    Column("state", String(16), nullable=False),
+    Column("writer", LargeBinary, nullable=False),
+    Column("written_ms", Number, nullable=False),
+    Column("feature_version", Number, nullable=False),
+    Column("position", Number, nullable=False),
+    Column("time_ms", Number, nullable=False),
+    Column("started_ms", Number, nullable=False),
+    Column("gap_ends", LargeBinary, nullable=False),
+    Column("erasures", Number, nullable=False),
+)
+"""How far each payment history has got. A service has one history, or two during a rebuild."""
+
+HISTORIES: Final = Table(
+    "fraud_histories",
+    STORE_METADATA,
+    Column("history", Number, primary_key=True, autoincrement=False),
+    Column("key", LargeBinary, primary_key=True),
+    Column("last_ms", Number, nullable=False),
+    Column("activity", LargeBinary),
+)
+"""One row per party and asset. `key` is a ledger account or a person's id, and the asset's code.
+
+`activity` is an `AccountActivity` as MessagePack, which keeps the order of its maps. It is NULL
+once it has expired.
+"""
+COUNTERPARTY_PREFIX: Final = b"\0"
+"""Keeps a party that another bank's message names from adding to a customer's history."""
+
+ONLINE_MODELS: Final = Table(
+    "fraud_online_models",
+    STORE_METADATA,
+    Column("history", Number, primary_key=True, autoincrement=False),
+    Column("bank", Number, primary_key=True, autoincrement=False),
+    Column("trees", LargeBinary),
+    Column("samples", LargeBinary, nullable=False),
+)
+"""Each payer bank's online model: its last checkpoint, if any, and the samples learned since."""
 
 
 class DriftedFeature(Struct, frozen=True):
@@ -172,7 +220,9 @@ FILES: Final = Table(
     Column("name", String(160), primary_key=True),
     Column("content", LargeBinary, nullable=False),
 )
-"""Models, monitoring rules, their decision logs, the settings log and the history's snapshot."""
+"""Models, monitoring rules, their decision logs and the settings log."""
+SNAPSHOT_FILE: Final = "snapshot"
+"""The file in which releases up to 0.5.0 keep the whole payment history."""
 
 IN_FLIGHT: Final = Table(
     "fraud_in_flight",

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from hashlib import sha256
 from math import log1p
 from operator import attrgetter
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import msgspec
 from msgspec import Struct
@@ -51,6 +51,12 @@ _SETTINGS: Final = (
 )
 DIGEST: Final = sha256(msgspec.msgpack.encode(("half-space trees", *_SETTINGS))).digest()
 
+JOURNAL_MAX: Final = 100
+"""Number of samples after which a model is saved as a whole."""
+
+Sample: TypeAlias = tuple[int, tuple[int, ...]]
+"""A payment's time, and its values of `INPUT_FEATURES`."""
+
 _RAW_SCALE: Final = 1_000_000
 _RAW_CACHE_MAX: Final = 20_000
 _LOG_RANGE: Final = log1p(PERCENT_MAX + 1)
@@ -72,6 +78,19 @@ class OnlineTrees:
         self._current_second = self._learned_this_second = 0
         self._raw_cache: dict[tuple[int, ...], int] = {}
         """Cache of raw scores, which do not change within a window."""
+        self.journal: list[Sample] = []
+        """The samples learned since the model was saved as a whole, until the list is full."""
+        self.is_saved = True
+
+    @property
+    def is_journal_full(self) -> bool:
+        return len(self.journal) >= JOURNAL_MAX
+
+    def mark_saved(self) -> None:
+        """Record that the journal was saved or, if it is full, the whole model."""
+        self.is_saved = True
+        if self.is_journal_full:
+            self.journal = []
 
     def should_learn(self, time_ms: int) -> bool:
         """Return whether the model would learn from a payment at this time. It learns from a
@@ -84,15 +103,22 @@ class OnlineTrees:
 
     def learn(self, features: Features, time_ms: int) -> None:
         """Update the trees with a payment, assuming that it is legitimate, as most are."""
-        if not self.should_learn(time_ms):
-            return
+        if self.should_learn(time_ms):
+            self.learn_sample((time_ms, _get_inputs(features)))
+
+    def learn_sample(self, sample: Sample) -> None:
+        """Update the trees with a sample that `should_learn` has accepted."""
+        self.is_saved = False
+        if not self.is_journal_full:
+            self.journal.append(sample)
+        time_ms, values = sample
         second = time_ms // 1_000
         if second != self._current_second:
             self._current_second = second
             self._learned_this_second = 0
         self._learned_this_second += 1
-        raw_score = self._compute_raw_score(features)
-        self._trees.learn_one(_normalize_features(features))
+        raw_score = self._compute_raw_score(values)
+        self._trees.learn_one(_normalize_inputs(values))
         if self._trees.counter == 0:  # a new window has begun, so cached scores are stale
             self._raw_cache.clear()
         if raw_score is None:
@@ -105,14 +131,14 @@ class OnlineTrees:
 
     def score(self, features: Features) -> int | None:
         """Return the score in basis points, or None until the trees have seen enough payments."""
-        raw = self._compute_raw_score(features)
+        raw = self._compute_raw_score(_get_inputs(features))
         return None if self._scale is None or raw is None else self._scale.score(raw)
 
     def feature_contributions(self, features: Features) -> Sequence[float]:
         """Estimate each feature's contribution as the drop in the raw score when that feature is
         set to 0. The trees offer no exact attribution.
         """
-        point = _normalize_features(features)
+        point = _normalize_inputs(_get_inputs(features))
         full_score = self._trees.score_one(point)
         baseline = log1p(1) / _LOG_RANGE
         return [
@@ -165,13 +191,12 @@ class OnlineTrees:
         model._learned_this_second = state.in_second
         return model
 
-    def _compute_raw_score(self, features: Features) -> int | None:
+    def _compute_raw_score(self, values: tuple[int, ...]) -> int | None:
         if self._trees._first_window:
             return None
-        values = _get_inputs(features)
         raw = self._raw_cache.get(values)
         if raw is None:
-            raw = round(self._trees.score_one(_normalize_features(features)) * _RAW_SCALE)
+            raw = round(self._trees.score_one(_normalize_inputs(values)) * _RAW_SCALE)
             if len(self._raw_cache) < _RAW_CACHE_MAX:
                 self._raw_cache[values] = raw
         return raw
@@ -192,8 +217,9 @@ class _SavedState(Struct, array_like=True):
     in_second: int
 
 
-def _normalize_features(features: Features) -> dict[str, float]:
+def _normalize_inputs(values: tuple[int, ...]) -> dict[str, float]:
     """Map each feature to the range 0 to 1 on a logarithmic scale."""
     return {
-        name: log1p(max(0, getattr(features, name) + 1)) / _LOG_RANGE for name in INPUT_FEATURES
+        name: log1p(max(0, value + 1)) / _LOG_RANGE
+        for name, value in zip(INPUT_FEATURES, values, strict=True)
     }

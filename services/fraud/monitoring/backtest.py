@@ -17,6 +17,7 @@ from tallystick.services.database.store.fraud_dispositions import list_dispositi
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.history.cells import OTHER_BANK
+from tallystick.services.fraud.history_store.temporary_store import open_temporary_activities
 from tallystick.services.fraud.monitoring.rules import Hit, RuleSet, iter_observations
 from tallystick.services.fraud.payment_record import UNSPECIFIED, LabelledPayment
 from tallystick.services.fraud.payment_source import iter_payment_batches
@@ -94,12 +95,12 @@ class Backtest:
         """Limits of the input that the reader of the report should know."""
         self._since_ms = since_ms
         self._on_finding = on_finding
-        self._history = PaymentHistory()
+        self.history = PaymentHistory()
 
     def add(self, record: LabelledPayment) -> None:
         """Evaluate one payment outcome, then add it to the history."""
         payment = record.payment
-        observations = list(iter_observations(self.draft.bank, self._history, payment))
+        observations = list(iter_observations(self.draft.bank, self.history, payment))
         if observations and payment.time_ms >= self._since_ms:
             self.first_ms = self.first_ms or payment.time_ms
             self.last_ms = payment.time_ms
@@ -113,7 +114,7 @@ class Backtest:
                 if self.active:
                     active_hits.extend(self.active.find_hits(observation))
             self._record_finding(Finding(record, draft_hits, active_hits))
-        self._history.record_payment(payment.between_parties())
+        self.history.record_payment(payment.between_parties())
 
     def _record_finding(self, finding: Finding) -> None:
         """Count a payment in the overall, per-rule and per-pattern tallies that apply to it."""
@@ -155,13 +156,16 @@ async def replay_ledger(backtest: Backtest, books: Books, settings: FeatureSetti
         for disposition in await books.database.read(list_dispositions)
         if disposition.house == backtest.draft.bank
     }
-    async for payments in iter_payment_batches(books, _BATCH_SIZE, settings, with_parties=True):
-        for payment in payments:
-            label = labels.get(payment.position)
-            payment_id = str(decode_position(payment.position))
-            pattern = "fraud" if label else ""
-            is_labelled = label is not None
-            backtest.add(LabelledPayment(payment, pattern, is_labelled, id=payment_id))
+    async with open_temporary_activities() as activities:
+        backtest.history = PaymentHistory(activities)
+        async for payments in iter_payment_batches(books, _BATCH_SIZE, settings, with_parties=True):
+            await backtest.history.load(payments)
+            for payment in payments:
+                label = labels.get(payment.position)
+                payment_id = str(decode_position(payment.position))
+                pattern = "fraud" if label else ""
+                is_labelled = label is not None
+                backtest.add(LabelledPayment(payment, pattern, is_labelled, id=payment_id))
     if labels:
         backtest.notes.append(
             "The labels are your officers' dispositions of model alerts. Fraud that nobody "

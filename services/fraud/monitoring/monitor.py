@@ -40,8 +40,6 @@ from tallystick.services.fraud.monitoring.variables import Observation
 from tallystick.services.fraud.payment_record import ObservedPayment, Party, PaymentResult
 from tallystick.services.fraud.prescored_payments import InFlightPayments
 
-FEATURE_VERSION: Final = 2
-"""The feature version whose account history the rules read."""
 HOURLY_MAX: Final = 20
 """Maximum number of alerts per rule and customer in one clock hour, not counting held payments."""
 HELD_MAX: Final = 50_000
@@ -138,6 +136,10 @@ class RuleMonitor:
         """Return the queued alerts and empty the queue."""
         alerts, self._alerts = self._alerts, []
         return alerts
+
+    def reset_quotas(self) -> None:
+        """Forget this hour's alerts, because those that were not written are raised again."""
+        self._hourly_alert_counts.clear()
 
     def _consume_hourly_quota(self, hit: Hit, payment: ObservedPayment) -> bool:
         if payment.time_ms // HOUR_MS != self._hour:

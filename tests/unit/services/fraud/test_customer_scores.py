@@ -1,14 +1,16 @@
 """The fraud model scores each customer of a hub separately, and late messages are monitored."""
 
+from unittest.mock import patch
+
 import pytest
-from sqlalchemy import update
+from sqlalchemy import select, update
 
 from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Appoint, UnlinkCustomer
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.database.tables.customers import CUSTOMER_PAYMENTS
-from tallystick.services.database.tables.fraud import SCORED_RANGES
+from tallystick.services.database.tables.fraud import HISTORIES, SCORED_RANGES
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.ledger_examples import load_ledger_examples
 from tallystick.services.fraud.monitoring.backtest import Backtest, replay_ledger
@@ -84,6 +86,26 @@ async def erase(bank, customer):
     (person,) = bank.vault.search_persons(customer[1])
     subject = (await load_subject_data(bank.books, KINDS, person)).subject
     await erase_subject(bank.books, KINDS, subject, wait_s=0)
+
+
+@pytest.mark.parametrize("erased", [ERIKA, BAKER], ids=["customer", "counterparty"])
+async def test_erasure_reaches_stored_and_unwritten_histories(bank, erased):
+    async def count_mentions():
+        query = select(HISTORIES)
+        rows = await bank.database.read(lambda connection: connection.execute(query).all())
+        return sum(person in row.key + row.activity for row in rows)
+
+    await bank.pay(make_order(ERIKA, 10, BAKER))
+    await bank.receive(BAKER, ERIKA, 10)
+    (person,) = bank.vault.search_persons(erased[1])
+    assert await count_mentions() == 2
+    with patch.object(bank.stream, "write_results"):
+        await bank.receive(BAKER, ERIKA, 10)
+    await erase(bank, erased)
+    assert await count_mentions() == 0
+    await bank.stream.write_results()
+    await bank.receive(*((BAKER, MAX) if erased == ERIKA else (MAX, ERIKA)), 10)
+    assert await count_mentions() == 0
 
 
 @pytest.mark.parametrize("change", ["erasure", "erasure with account", "unlink", "late message"])

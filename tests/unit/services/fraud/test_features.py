@@ -6,12 +6,12 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from tallystick.common.errors import InvariantError, OperationalError
+from tallystick.common.errors import InvariantError
 from tallystick.common.time_units import DAY_MS, HOUR_MS
-from tallystick.services.fraud import features
 from tallystick.services.fraud.account_profile import COUNTERPARTIES_MAX, RECENT_PAYMENTS_MAX
 from tallystick.services.fraud.features import HISTORY_EXPIRY_MS, UNKNOWN, Features, PaymentHistory
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
+from tests.unit.services.fraud.history_states import decode_history, encode_history
 
 START_MS = 1_800_000_000_000 // DAY_MS * DAY_MS
 LIMIT = 1_000_00
@@ -161,10 +161,10 @@ def replay_with_restarts(
     history, all_features = PaymentHistory(), []
     for index, payment in enumerate(payments):
         if index in restart_at:
-            history = PaymentHistory.from_dump(history.dump())
+            history = decode_history(encode_history(history))
         all_features.append(history.compute_features(payment))
         history.record_payment(payment)
-    return all_features, history.dump()
+    return all_features, encode_history(history)
 
 
 @pytest.mark.parametrize("seed", range(8))
@@ -181,7 +181,7 @@ def test_computing_features_does_not_change_history() -> None:
         queried.compute_features(replace(other, time_ms=payment.time_ms))
         queried.record_payment(payment)
         history.record_payment(payment)
-    assert queried.dump() == history.dump()
+    assert encode_history(queried) == encode_history(history)
 
 
 def test_account_history_expires_after_three_months() -> None:
@@ -189,7 +189,6 @@ def test_account_history_expires_after_three_months() -> None:
     ledger.pay("alice", "bob", 1_00)
     assert ledger.pay("alice", "carol", 1_00, later_ms=HISTORY_EXPIRY_MS).silent_days == 93
     assert ledger.pay("alice", "carol", 1_00, later_ms=HISTORY_EXPIRY_MS + 1).silent_days == UNKNOWN
-    assert len(ledger.memory) == 2  # Bob has expired
 
 
 def test_per_account_history_is_bounded() -> None:
@@ -206,15 +205,6 @@ def test_per_account_history_is_bounded() -> None:
     assert result.sent_day == COUNTERPARTIES_MAX + 50
 
 
-def test_least_recently_active_account_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(features, "HISTORIES_MAX", 3)
-    ledger = FakeLedger()
-    for payer in ("alice", "bob", "carol"):
-        ledger.pay(payer, "shop", 1_00)
-    assert len(ledger.memory) == 3
-    assert ledger.pay("alice", "shop", 1_00).payer_days == UNKNOWN
-
-
 def test_out_of_order_or_duplicate_payment_raises_invariant_error() -> None:
     ledger = FakeLedger()
     ledger.pay("alice", "bob", 1_00)
@@ -227,16 +217,3 @@ def test_out_of_order_or_duplicate_payment_raises_invariant_error() -> None:
     ledger.memory.record_payment(duplicate)
     with pytest.raises(InvariantError):
         ledger.memory.record_payment(duplicate)
-
-
-@pytest.mark.parametrize("dumped", [b"", b"\x93\x01\x02\x03", b"PK\x03\x04"])
-def test_malformed_history_dump_gives_clear_error(dumped: bytes) -> None:
-    with pytest.raises(OperationalError, match="cannot decode the saved payment history"):
-        PaymentHistory.from_dump(dumped)
-
-
-def test_history_from_later_feature_version_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(features, "VERSION", features.VERSION + 1)
-    dumped = PaymentHistory().dump()
-    with pytest.raises(OperationalError, match="has feature version"):
-        PaymentHistory.from_dump(dumped)

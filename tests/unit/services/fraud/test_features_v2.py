@@ -4,12 +4,15 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.common.time_units import DAY_MS, HOUR_MS
-from tallystick.services.fraud import features
 from tallystick.services.fraud.account_profile import COUNTERPARTIES_MAX, DAYS, RECENT_PAYMENTS_MAX
 from tallystick.services.fraud.features import UNKNOWN, Features, PaymentHistory
 from tallystick.services.fraud.payment_record import CustomerKind, ObservedPayment, PaymentResult
 from tallystick.services.fraud.synthetic.varied_patterns import VARIED_PATTERNS
 from tallystick.services.fraud.synthetic.varied_towns import generate_varied_payments
+from tests.unit.services.fraud.history_states import (
+    decode_history,
+    encode_history,
+)
 
 START_MS = 20_000 * DAY_MS
 
@@ -74,21 +77,19 @@ def test_missing_threshold_or_customer_type_gives_unknown_feature() -> None:
 def test_dormancy_survives_eviction_and_restart_for_a_week() -> None:
     ledger = FakeLedger()
     ledger.pay(0, "sleeper", "shop", 5_00)
-    ledger.pay(100, "a", "b", 5_00)  # evicts the sleeper's history
-    ledger.memory = PaymentHistory.from_dump(ledger.memory.dump())
+    ledger.pay(100, "a", "b", 5_00)  # the sleeper's history has expired
+    ledger.memory = decode_history(encode_history(ledger.memory))
     result = ledger.pay(200, "victim", "sleeper", 5_000_00)
     assert (result.dormant_days, result.payee_dormant_days) == (0, 200)
     assert ledger.pay(206, "sleeper", "abroad", 4_000_00).dormant_days == 200
     assert ledger.pay(208, "sleeper", "abroad", 1_00).dormant_days == 2
 
 
-def test_history_state_stays_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(features, "HISTORIES_MAX", 10)
+def test_history_state_stays_bounded() -> None:
     ledger = FakeLedger()
     for number in range(COUNTERPARTIES_MAX + 50):
         ledger.pay(0, "firm", f"worker {number}", 1_00)
     assert len(ledger.memory.activity(b"firm", ledger.last_payment).pairs) == COUNTERPARTIES_MAX
-    assert len(ledger.memory._expired) == 10
     for half_day in range(1, 100):
         ledger.pay(half_day / 2, "firm", "supplier", 1_00)
     pairs = ledger.memory.activity(b"firm", ledger.last_payment).pairs

@@ -10,11 +10,10 @@ from sqlalchemy import func, select
 from localnet.waiting import wait_until_async
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.governance_records import ScoreRule
-from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.network.wire.transactions.controls import Assessment
 from tallystick.services.compliance.alerts import AlertSource, NewAlert, raise_alerts
-from tallystick.services.database.tables.fraud import FILES, IN_FLIGHT
+from tallystick.services.database.tables.fraud import FILES, IN_FLIGHT, SNAPSHOT_FILE
 from tallystick.services.fraud import service
 from tallystick.services.fraud.config import MonitoredBank
 from tallystick.services.fraud.health import FraudServiceStatus
@@ -22,7 +21,6 @@ from tallystick.services.fraud.model_approval import LOG_FILE, DecisionLogReader
 from tallystick.services.fraud.models.model_store import load_model
 from tallystick.services.fraud.monitoring.monitor import start_monitor
 from tallystick.services.fraud.monitoring.rule_store import RuleStore
-from tallystick.services.fraud.profile_snapshot import SNAPSHOT_FILE, encode_state
 from tallystick.services.fraud.replay import replay_scores
 from tallystick.services.fraud.shared_files import LogConflict, SharedFiles, read_file, store_files
 from tallystick.services.sql.connections import open_database
@@ -125,10 +123,8 @@ async def test_standby_follows_recorded_results_and_continues_them(bank):
     ledger.seal(ledger.make_transfer(bank.alice, bank.bob, 1))
     await bank.index_new_blocks()
     assert await standby._run_step()
-    assert (standby.scorer.dump(), standby.progress.payments) == (active.scorer.dump(), 0)
-    await standby.save_snapshot()
-    snapshot = await bank.books.database.read(read_file, SNAPSHOT_FILE)
-    assert snapshot == encode_state(genesis_hash(ledger.genesis), active.scorer)
+    assert (len(standby.scorer.history), standby.progress.payments) == (0, 0)
+    await active.write_results()  # It is still the history's writer.
 
     await standby.take_over(lambda _: None)
     await standby._run_step()

@@ -12,6 +12,10 @@ from tallystick.services.fraud.monitoring.starter_rules import render_starter_ru
 from tallystick.services.fraud.monitoring.variables import VARIABLES, Observation
 from tallystick.services.fraud.payment_record import CustomerKind, ObservedPayment, PaymentResult
 from tallystick.services.fraud.prescored_payments import InFlightPayments
+from tests.unit.services.fraud.history_states import (
+    decode_history,
+    encode_history,
+)
 from tests.unit.services.fraud.rule_files import OTHER_BANK, OWN_BANK, build_rule_file, parse_text
 
 STARTER = render_starter_rules(OWN_BANK, Asset("USD", 2), 10_000_00)
@@ -111,7 +115,7 @@ def test_dormant_account_is_flagged_despite_test_payment():
 def test_balance_older_than_history_counts_as_dormant():
     harness = MonitorHarness(STARTER)
     harness.pay("A", "B", 1)
-    harness.history = PaymentHistory.from_dump(harness.history.dump())
+    harness.history = decode_history(encode_history(harness.history))
     assert harness.pay("ann", "A", 1_000_00, 44 * DAY_MS) == []
     assert harness.pay("bea", "A", 1_000_00, DAY_MS) == ["dormant-account"]
 

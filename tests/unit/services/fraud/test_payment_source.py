@@ -14,6 +14,7 @@ from tallystick.services.fraud.payment_source import BEFORE_ALL, fetch_payments_
 from tests.books.held_payment_scenario import HeldPaymentScenario, build_held_payment_scenario
 from tests.books.ledgers import CAP_MINOR, AccountHolder, FakeLedger
 from tests.books.populated_books import RunQuery
+from tests.unit.services.fraud.history_states import encode_history
 
 LOWER_LIMIT_MINOR = 500_00
 
@@ -101,5 +102,5 @@ def test_history_is_independent_of_batch_size(ask: RunQuery, payments_max: int) 
         history = PaymentHistory()
         for payment in read_all_payments(ask, size):
             history.record_payment(payment)
-        dumps.append(history.dump())
+        dumps.append(encode_history(history))
     assert dumps[0] == dumps[1]

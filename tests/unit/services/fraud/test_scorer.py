@@ -15,6 +15,7 @@ from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.fraud.synthetic.dataset import generate_payments
 from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS
 from tallystick.services.fraud.synthetic.population import PERSON_LIMIT_MINOR
+from tests.unit.services.fraud.history_states import decode_scorer, encode_scorer
 from tests.unit.services.fraud.trained_models import small_model, strict_model
 
 HIGH = 7_500
@@ -55,11 +56,11 @@ def warmed_state() -> bytes:
     scorer = PaymentScorer()
     for payment in sample_payments():
         scorer.update_without_scoring(payment)
-    return scorer.dump()
+    return encode_scorer(scorer)
 
 
 def warmed_scorer(active_model):
-    scorer = PaymentScorer.from_bytes(warmed_state())
+    scorer = decode_scorer(warmed_state())
     scorer.set_models(active_model, None)
     return scorer
 
@@ -71,13 +72,15 @@ def test_scores_are_unaffected_by_restarts(counts):
     continuous, restarted, scores = PaymentScorer(counts()), PaymentScorer(counts()), []
     for offset in range(0, len(sample_payments()), 777):
         scores += restarted.process_payments(sample_payments()[offset : offset + 777])
-        restarted = PaymentScorer.from_bytes(restarted.dump())
+        restarted = decode_scorer(encode_scorer(restarted))
         restarted.set_models(counts(), None)
     assert len(scores) > 200
     assert summarize_scores(continuous.process_payments(sample_payments())) == summarize_scores(
         scores
     )
-    assert continuous.dump() == warmed_state()  # scoring leaves the same state as only recording
+    assert (
+        encode_scorer(continuous) == warmed_state()
+    )  # scoring leaves the same state as only recording
 
 
 def test_probing_payments_affect_only_scores_of_their_payer():
@@ -100,7 +103,7 @@ def test_probing_payments_affect_only_scores_of_their_payer():
     assert min(item.score for item in scores[3:]) >= HIGH
     (unrelated,) = reposition_payments(scorer, [other_payment])
     assert in_flight.compute_features(unrelated) == scorer.history.compute_features(unrelated)
-    assert scorer.dump() == warmed_state()
+    assert encode_scorer(scorer) == warmed_state()
 
 
 def test_in_flight_features_match_streamed_features():

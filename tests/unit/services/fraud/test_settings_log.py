@@ -1,21 +1,15 @@
 """Thresholds and kinds of customer reach the live scores, and replays survive their changes."""
 
-import asyncio
-
 import pytest
 
 from tallystick.common.errors import OperationalError
-from tallystick.network.wire.genesis import genesis_hash
-from tallystick.services.fraud import service
 from tallystick.services.fraud.config import load_config, load_feature_settings
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.payment_record import CustomerKind, ObservedPayment, PaymentResult
-from tallystick.services.fraud.profile_snapshot import load_state, save_state
 from tallystick.services.fraud.replay import replay_scores
-from tallystick.services.fraud.score_recorder import read_recorded_position
 from tallystick.services.fraud.settings_log import SettingsLog, load_settings_log
 from tallystick.services.fraud.settings_source import SettingsSource
-from tests.unit.services.fraud.model_approvers import ModelApprovers, bank
+from tests.unit.services.fraud.model_approvers import bank
 from tests.unit.services.fraud.trained_models import strict_model
 
 __all__ = ["bank"]
@@ -82,21 +76,11 @@ async def test_changed_customer_file_applies_to_scores_and_replay(bank, tmp_path
     assert (await replay_scores(bank.books, lambda _: strict_model())).differ
 
 
-async def test_service_rebuilds_v1_state_for_v2_model(bank, tmp_path, monkeypatch):
-    monkeypatch.setattr(service, "tune_garbage_collector", lambda _: None)
-    approvers, network = ModelApprovers(tmp_path), genesis_hash(bank.fake_ledger.genesis)
-    approvers.record_decision("approved", approvers.register_model("card"), "ben")
-    await bank.catch_up()
-    bank.stream.scorer.history.version = 1
-    save_state(approvers.config.state, network, bank.stream.scorer)
-    ready = asyncio.Event()
-    service_task = asyncio.create_task(
-        service.serve_fraud(approvers.config, bank.books, None, lambda _: ready.set())
-    )
-    ready_task = asyncio.create_task(ready.wait())
-    await asyncio.wait((service_task, ready_task), return_when=asyncio.FIRST_COMPLETED)
-    service_task.cancel()
-    with pytest.raises(asyncio.CancelledError):
-        await service_task
-    until = await bank.books.database.read(read_recorded_position)
-    assert load_state(approvers.config.state, network, until).history.version == 2
+def test_rewound_log_applies_the_earlier_settings_again():
+    log = SettingsLog()
+    log.record(FeatureSettings({"USD": 5}, {}), 10)
+    log.advance(20)
+    log.rewind(9)
+    assert not log.current.thresholds
+    log.advance(10)
+    assert log.current.thresholds == {"USD": 5}

@@ -10,7 +10,6 @@ from sqlalchemy import delete, update
 
 from localnet.waiting import wait_until_async
 from tallystick.common.errors import OperationalError
-from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.transactions import NewAsset
 from tallystick.services.compliance.fraud_alerts.queries import read_last_health_report
 from tallystick.services.database.tables.fraud import NOTICES, SCORED_RANGES
@@ -18,7 +17,6 @@ from tallystick.services.fraud import score_recorder, service, stream_scorer
 from tallystick.services.fraud.model_approval import LOG_FILE, DecisionLogReader
 from tallystick.services.fraud.models.half_space_trees import DIGEST
 from tallystick.services.fraud.models.model_store import TREES_FILE
-from tallystick.services.fraud.profile_snapshot import load_state, save_state
 from tallystick.services.fraud.replay import replay_scores
 from tallystick.services.fraud.score_recorder import (
     HOURLY_MAX,
@@ -128,6 +126,7 @@ async def test_restart_does_not_rescore_history(bank):
 async def test_results_survive_database_write_failures(bank, monkeypatch):
     last_outcome, database = send_burst(bank)[-1], bank.books.database
     await bank.index_new_blocks()
+    await bank.stream.open_history()
     write, errors = database.write, ["the disk is full"] * 2
 
     async def failing_write(*arguments):
@@ -142,22 +141,6 @@ async def test_results_survive_database_write_failures(bank, monkeypatch):
     with pytest.raises(asyncio.CancelledError):
         await bank.stream.run()
     assert outcome_position(last_outcome) in await bank.read_alerts()
-
-
-async def test_saved_state_resumes_and_invalid_state_is_discarded(bank, tmp_path):
-    await bank.catch_up()
-    path, network = tmp_path / "fraud.state", genesis_hash(bank.fake_ledger.genesis)
-    until = await bank.books.database.read(read_recorded_position)
-    save_state(path, network, bank.stream.scorer)
-    assert load_state(path, network, until).dump() == bank.stream.scorer.dump()
-    empty = PaymentScorer().dump()
-    assert (
-        load_state(path, network, until - 1).dump() == empty
-    )  # the books database was restored from a backup
-    assert load_state(path, bytes(32), until).dump() == empty
-    assert load_state(tmp_path, network, until).dump() == empty
-    path.write_bytes(path.read_bytes()[:-1])
-    assert load_state(path, network, until).dump() == empty
 
 
 async def test_only_approved_unmodified_model_is_active(bank, tmp_path):
@@ -219,7 +202,7 @@ async def test_lost_results_are_rescored_by_running_service(bank, tmp_path, monk
             connection.execute(delete(table))
 
     monkeypatch.setattr(service, "tune_garbage_collector", lambda _: None)
-    monkeypatch.setattr(service, "load_state", lambda *_: PaymentScorer(strict_model()))
+    monkeypatch.setattr(service, "PaymentScorer", lambda: PaymentScorer(strict_model()))
     monkeypatch.setattr(service, "apply_approved_models", lambda *_: None)
     monkeypatch.setattr(stream_scorer, "HEALTH_REPORT_INTERVAL_S", 0)
     last_outcome = send_burst(bank)[-1]
@@ -249,8 +232,5 @@ async def test_service_saves_state_on_shutdown(bank, tmp_path, monkeypatch):
     with pytest.raises(asyncio.CancelledError):
         await task
     until = await bank.books.database.read(read_recorded_position)
-    assert (
-        load_state(config.state, genesis_hash(bank.fake_ledger.genesis), until).history.position
-        == until
-        > 0
-    )
+    await bank.start()
+    assert (await bank.stream.open_history()).head.position == until > 0

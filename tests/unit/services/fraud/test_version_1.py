@@ -1,4 +1,4 @@
-"""Version 1 models, state files and replay digests keep their exact scores.
+"""Version 1 models and replay digests keep their exact scores.
 
 The files in version_1/ and the digests below were produced by the code that had only version 1.
 """
@@ -8,16 +8,16 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.services.fraud.features import HistoryOutdated
+from tallystick.common.errors import OperationalError
+from tallystick.services.fraud.history_store.snapshot_import import _decode_snapshot
 from tallystick.services.fraud.models.half_space_trees import DIGEST
 from tallystick.services.fraud.models.model_store import load_model
 from tallystick.services.fraud.models.training import hash_examples
 from tallystick.services.fraud.payment_record import ObservedPayment
-from tallystick.services.fraud.profile_snapshot import load_state
 from tallystick.services.fraud.score_recorder import ScoreDigest
 from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.fraud.synthetic.dataset import generate_payments
-from tests.unit.services.fraud.trained_models import strict_model, training_examples
+from tests.unit.services.fraud.trained_models import training_examples
 
 FOLDER = Path(__file__).with_name("version_1")
 MODEL = "c717b7599c3ff16e194ffc51599ab108b8881f9cfc34d10eb1566b4d1a7c2689"
@@ -36,23 +36,15 @@ def replay_digest(scorer: PaymentScorer, scored: list[ObservedPayment]) -> str:
     return digest.to_range().digest.hex()
 
 
-def load_saved_scorer(version_min: int = 1) -> PaymentScorer:
-    return load_state(
-        FOLDER / "fraud.state", bytes(32), sample_payments()[-1].position, version_min
-    )
-
-
 def test_online_model_digest_and_replay_are_stable() -> None:
     assert DIGEST.hex() == "a6de7965568bdd809cc66d7ee4cf7defab1d81a104d67491c02f7a687cd1cc86"
     digest = replay_digest(PaymentScorer(), sample_payments())
     assert digest == "c037f4935782373d9bda98d89745868b9ecf1b02569a983697a8407408e075b7"
 
 
-@pytest.mark.parametrize("from_file", [True, False])
-def test_stored_model_replay_digest_is_stable(from_file: bool) -> None:
-    scorer = load_saved_scorer() if from_file else PaymentScorer()
-    if not from_file:
-        scorer.process_payments(sample_payments()[:SAVED_PAYMENTS])
+def test_stored_model_replay_digest_is_stable() -> None:
+    scorer = PaymentScorer()
+    scorer.process_payments(sample_payments()[:SAVED_PAYMENTS])
     scorer.set_models(load_model(FOLDER, MODEL), None)
     digest = replay_digest(scorer, sample_payments()[SAVED_PAYMENTS:400])
     assert digest == "c3e3dd38a8824baecdacf870d48304969ecefad807e1a000812e87a75869a6f3"
@@ -63,8 +55,7 @@ def test_version_1_training_digest_is_stable() -> None:
     assert digest == "6c1bbc5413c28496d5e11fc66ca610c5b22ec97ba8670541ebfd85830d9ef6a8"
 
 
-def test_version_1_state_is_not_used_for_version_2_model() -> None:
-    restored = PaymentScorer.from_bytes(load_saved_scorer().dump())
-    with pytest.raises(HistoryOutdated):
-        restored.set_models(None, strict_model())
-    assert load_saved_scorer(version_min=2).dump() == PaymentScorer().dump()
+def test_version_1_state_is_not_imported() -> None:
+    content = memoryview((FOLDER / "fraud.state").read_bytes())
+    with pytest.raises(OperationalError, match="has feature version 1"):
+        _decode_snapshot(content, bytes(32), sample_payments()[-1].position)

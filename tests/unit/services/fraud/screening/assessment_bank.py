@@ -15,7 +15,7 @@ from tallystick.network.wire.transactions.controls import Assessment, LimitRow, 
 from tallystick.network.wire.transactions.envelope import NO_ACCOUNT
 from tallystick.services.fraud import score_requests
 from tallystick.services.fraud.attestations import ScoreAttester
-from tallystick.services.fraud.monitoring.monitor import FEATURE_VERSION, RuleMonitor
+from tallystick.services.fraud.monitoring.monitor import RuleMonitor
 from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.sql.connections import open_database
 from tallystick.wallet.keys.signers import LocalSigner
@@ -72,7 +72,6 @@ async def env(tmp_path, monkeypatch, request):
         await bank.name(other, "Corner Bakery")
         await bank.publish_list(VARNIK)
         scorer, monitor = PaymentScorer(strict_model()), RuleMonitor()
-        scorer.history.require_version(FEATURE_VERSION)
         score_attester = ScoreAttester(
             ledger.genesis, attester.account, LocalSigner(derive_spend_key(attester.key).secret)
         )

@@ -1,0 +1,1 @@
+"""Keeps the payment history and the online models in a database, behind a bounded cache."""
