@@ -5,13 +5,16 @@ named like a library would then run with the service's keys and tokens.
 """
 
 import os
+import signal
 import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from multiprocessing import resource_tracker
+from multiprocessing import parent_process, resource_tracker
 from multiprocessing.context import SpawnContext, SpawnProcess
 from typing import Final
+
+from tallystick.common.errors import require_present
 
 _SAFE_PATH: Final = "PYTHONSAFEPATH"
 _environment_lock: Final = threading.Lock()
@@ -27,6 +30,18 @@ def spawn_context() -> SpawnContext:
     with _safe_path_environment():
         resource_tracker.ensure_running()  # also a Python child process
     return _SafePathContext()
+
+
+def follow_parent() -> None:
+    """Make a `multiprocessing` worker leave signals to its parent, and exit if that is killed."""
+    for signum in (signal.SIGINT, signal.SIGHUP):  # a terminal sends them to the process group
+        signal.signal(signum, signal.SIG_IGN)
+    threading.Thread(target=_exit_with_parent, daemon=True).start()
+
+
+def _exit_with_parent() -> None:
+    require_present(parent_process(), "a worker process has no parent").join()
+    os._exit(0)
 
 
 @contextmanager

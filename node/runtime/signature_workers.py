@@ -9,10 +9,6 @@ verifications, which the benchmark uses as its baseline.
 """
 
 import asyncio
-import multiprocessing
-import os
-import signal
-import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Executor, ProcessPoolExecutor, ThreadPoolExecutor
@@ -23,8 +19,8 @@ from typing import Protocol
 import structlog
 
 from tallystick.common.background_tasks import cancel_and_wait
-from tallystick.common.child_processes import spawn_context
-from tallystick.common.errors import OperationalError, require_present
+from tallystick.common.child_processes import follow_parent, spawn_context
+from tallystick.common.errors import OperationalError
 from tallystick.network.wire.ids import BodyId
 from tallystick.network.wire.keys import verify_spend_signature
 from tallystick.node.core.events import BodyVerdict, CheckedBody
@@ -260,17 +256,8 @@ _process_checker: list[Checker] = []
 
 
 def _init_worker_process(make_checker: Callable[[], Checker]) -> None:
-    # A terminal sends these to the whole process group, and the node decides what they mean.
-    for signum in (signal.SIGINT, signal.SIGHUP):
-        signal.signal(signum, signal.SIG_IGN)
-    threading.Thread(target=_exit_with_parent, daemon=True).start()
+    follow_parent()
     _process_checker.append(make_checker())
-
-
-def _exit_with_parent() -> None:
-    """End this worker when the node has been killed, because nothing else would."""
-    require_present(multiprocessing.parent_process(), "a verifier process has no parent").join()
-    os._exit(0)
 
 
 def _check_in_worker_process(

@@ -96,6 +96,10 @@ class FraudConfig:
     """Score, from 50 to 100, at or above which a name matches a sanctions list. A lower value
     misses fewer variants and raises more false positives.
     """
+    screening_processes: int = 0
+    """Further processes, up to 16, that search the sanctions lists for names. Each needs a core
+    and its own copy of the lists.
+    """
     thresholds: dict[str, str] = field(default_factory=dict)
     """The legal reporting threshold of each asset, such as `USD = "10000.00"`."""
     customers: Path | None = None
@@ -250,6 +254,10 @@ def _find_config_errors(config: FraudConfig) -> list[str]:
     if not 50 <= config.screening_threshold <= 100:
         errors.append(
             f"screening_threshold: must be from 50 to 100, not {config.screening_threshold}"
+        )
+    if not 0 <= config.screening_processes <= 16:
+        errors.append(
+            f"screening_processes: must be from 0 to 16, not {config.screening_processes}"
         )
     errors += _find_monitoring_errors(config.monitoring)
     return errors + find_address_errors("listen", config.listen)

@@ -99,6 +99,7 @@ def run_fraud(config: FraudConfig, signer: Signer | None, on_ready: Callable[[st
         settings = load_books(require_present(config.books, "the books database is open"))
         await check_migration_allowed(books.database, settings.migrate_at_start)
         async with open_screener(config, books) as screener:
+            screener.worker_count = config.screening_processes
             await serve_fraud(config, books, signer, on_ready, screener)
 
     return run_service("fraud", config.log_level, main, "fraud")

@@ -100,16 +100,17 @@ class Comparisons:
                     label = f"{direction} with {count} gateways, payments/s"
                     self.rows.append(build_row(label, "notified_per_s", [first], [run], target))
 
-    async def compare_fraud_shares(self) -> None:
-        """Only one instance is active, so it gets the CPU time of two and of four instead."""
+    async def compare_fraud_processes(self) -> None:
+        """Only one instance is active, so it grows with `screening_processes`."""
         await self._run_gateways(1)
-        share = self.options.share / 2
-        loads = {}
-        for factor in 1, *SCALING_TARGETS:
-            load = _scale_load(self._full_load, min(1, 2 * factor * share))
-            label = f"fraud service with {factor * share:g} of a core, payments/s"
-            loads[label] = replace(load, limited="fraud", share=factor * share)
-        await self._alternate(loads.pop(next(iter(loads))), loads, "")
+        bank, share = self.traffic.bank, self.options.share
+        load = replace(_scale_load(self._full_load, 0.5), limited="fraud", share=share)
+        base = await self.traffic.measure(load)
+        for count in SCALING_TARGETS:
+            await asyncio.to_thread(bank.restart_fraud_service, count - 1)
+            label = f"paying with {count} fraud processes, payments/s"
+            run = await self.traffic.measure(load)
+            self.rows.append(build_row(label, "per_s", [base], [run], ""))
 
     async def _overload_gateway(self, label: str, load: Load) -> None:
         await self._run_gateways(1)

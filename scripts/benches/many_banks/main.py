@@ -10,7 +10,7 @@ hub uses HTTPS. Every payment has two new parties. The parts compare:
   overload            the rate under five times the peak, and the peak
   limited-overload    the same with a gateway on half of a core
   scaling             1, 2 and 4 gateways with --share of a core each; requires --postgres
-  fraud               a fraud service with half of --share, and with two and four times as much
+  fraud               a fraud service of 1, 2 and 4 processes with --share of a core each
   release             `bench end-to-end` over HTTP, here and in the checkout --baseline
 
 The parts that limit a process create cgroups, which requires root. The run fails if a payment is
@@ -40,10 +40,10 @@ PARTS = {
     "latency": Comparisons.compare_latency,
     "overload": Comparisons.compare_overload,
     "limited-overload": Comparisons.compare_limited_overload,
-    "fraud": Comparisons.compare_fraud_shares,
     "instant": Comparisons.compare_instant_payments,
     "isolation": Comparisons.compare_faults,
     "scaling": Comparisons.compare_gateway_counts,
+    "fraud": Comparisons.compare_fraud_processes,
 }
 DEFAULT_PARTS = ("paying", "receiving", "latency", "overload", "instant", "isolation")
 
@@ -119,7 +119,7 @@ def main(words: list[str]) -> int:
     parser.add_number("--rate", 30, "payments/s for the latency", 1)
     parser.add_number("--seconds", 8, "duration of each run at that rate", 1)
     parser.add_number("--overload-seconds", 60, "duration of each overload", 1)
-    parser.add_number("--share", 0.2, "share of a core for each gateway of `scaling`", 0.1, 1)
+    parser.add_number("--share", 0.2, "share of a core for each limited process", 0.1, 1)
     parser.add_number("--names", 25_000, "names on the sanctions list", 1)
     parser.add_number("--members", 4, "validators", 1)
     parser.add_flag("--postgres", "use PostgreSQL")

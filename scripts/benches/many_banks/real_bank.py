@@ -15,7 +15,8 @@ from benches.screened_network import BenchBank
 from localnet.errors import ScriptError
 from localnet.gateway import BICS, get_root_account, open_root_wallet
 from localnet.network import LocalNetwork, find_free_ports, run_tallystick
-from localnet.waiting import TIMEOUT_S
+from localnet.process_usage import list_children, read_cpu_s
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.cli.controls.reports import STARTER_TEMPLATE
 from tallystick.deploy.local_network.network_init import bank_name
 from tallystick.deploy.sandbox.founding import format_toml
@@ -53,6 +54,22 @@ class RealBank:
         while len(self.gateways) < count:
             self.gateways.append(self._start_gateway(len(self.gateways) + 1))
         self.services.wait_for_fraud_service()
+
+    def restart_fraud_service(self, processes: int) -> None:
+        """Restart the service with `screening_processes`, and wait until they have their lists."""
+        self.network.running[f"{NAME} fraud"].stop()
+        template = self.services.gateway.folder / "fraud.toml"
+        config = template.with_stem("fraud-processes")
+        config.write_text(f"screening_processes = {processes}\n{template.read_text()}")
+        self.services.launch("fraud", "fraud", config)
+        self.services.wait_for_fraud_service()
+        workers, readings_s = list_children(self.pids[f"{NAME} fraud"]), [-1.0]
+
+        def are_idle() -> bool:
+            readings_s.append(sum(map(read_cpu_s, workers)))
+            return readings_s[-1] == readings_s[-2]
+
+        wait_until(are_idle, "the screening processes are still loading", interval_s=0.5)
 
     def issue_outbox_token(self) -> str:
         """Return a second token, whose requests do not compete with the payments for slots."""

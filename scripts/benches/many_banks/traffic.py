@@ -33,6 +33,7 @@ from benches.runner import Result, log_progress
 from localnet.errors import ScriptError
 from localnet.gateway import BICS, get_root_account
 from localnet.network import find_free_ports, get_first_port
+from localnet.process_usage import list_children
 from localnet.waiting import TIMEOUT_S
 from tallystick.network.iso20022.known_shapes import ShapeCache
 from tallystick.network.iso20022.messages import Message, read
@@ -144,7 +145,8 @@ class Traffic:
             pool = await stack.enter_async_context(open_pool(gateways, size))
             for name, pid in self.bank.pids.items():
                 if load.limited and load.limited in name:
-                    stack.enter_context(limit_cpu(self._cgroup_root, pid, load.share))
+                    for process in pid, *list_children(pid):
+                        stack.enter_context(limit_cpu(self._cgroup_root, process, load.share))
             group = await stack.enter_async_context(asyncio.TaskGroup())
             for gateway in gateways:
                 pause_s = POLL_S if is_prompt else OUTBOX_PAUSE_S

@@ -1,6 +1,7 @@
 """A bank's lists in memory, with a cache of the results for recently screened names."""
 
 import asyncio
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b
 from os import urandom
@@ -33,6 +34,7 @@ from tallystick.services.fraud.screening.embargoes import build_embargo_match
 from tallystick.services.fraud.screening.entries import decode_entries
 from tallystick.services.fraud.screening.free_text import PhraseFinder
 from tallystick.services.fraud.screening.name_index import Match, NameIndex
+from tallystick.services.fraud.screening.name_workers import NameWorkers
 from tallystick.services.fraud.screening.namesakes import NO_DETAILS, PartyDetails
 from tallystick.services.fraud.screening.normalization import normalize_name
 from tallystick.services.sql.connections import Database
@@ -76,6 +78,7 @@ class LoadedLists:
         self._embargoes = {
             code: match for indexed in lists.values() for code, match in indexed.embargoes.items()
         }
+        self.workers: NameWorkers | None = None
         self._secret = urandom(32)
         self._results: BoundedCache[bytes, tuple[ListMatch, ...]] = BoundedCache(
             limit=CACHED_NAMES_MAX
@@ -143,11 +146,27 @@ class LoadedLists:
             matches_by_key.setdefault(match.key, match)
         return tuple(matches_by_key.values())
 
+    async def prefetch_in_workers(
+        self, parties: Iterable[ScreenedParty], wait_s: float = math.inf
+    ) -> None:
+        """Cache those of these parties' names for which the workers, if any, find no match."""
+        if self.workers is None:
+            return
+        queries = {
+            key: (party.name, _get_trusted_details(party))
+            for party in parties
+            if party.role != REMITTANCE_TEXT
+            and (key := self._cache_key(party)) not in self._results
+        }
+        for key in await self.workers.find_unmatched(queries, wait_s):
+            self._results.put(key, ())
+
     async def prefetch_matches(self, *parties: ScreenedParty) -> None:
         """Cache the results for these parties' names, and let other tasks run after each search.
 
         A name that a validator asks about in the meantime is not searched again.
         """
+        await self.prefetch_in_workers(parties)
         for party in parties:
             if (key := self._cache_key(party)) in self._results:
                 continue
@@ -182,6 +201,7 @@ async def load_lists(
     versions: Sequence[ListVersion],
     threshold: int,
     loaded: Iterable[LoadedLists] = (),
+    worker_count: int = 0,
 ) -> LoadedLists:
     """Read and index those of these lists that are not `loaded` yet, which can take seconds.
 
@@ -192,12 +212,23 @@ async def load_lists(
     for version in versions:
         key = version.name, version.digest
         if key not in known:
-            content = await database.read(load_list_content, version)
-            if content is None:
-                raise OperationalError(f"the list {version.name} was replaced while it was loading")
+            content = await _read_content(database, version)
             known[key] = await asyncio.to_thread(_index_list, version, content)
         indexed_lists[key] = known[key]
-    return LoadedLists(indexed_lists, compute_lists_digest(versions), threshold)
+    result = LoadedLists(indexed_lists, compute_lists_digest(versions), threshold)
+    if worker_count and (name_lists := [version for version in versions if version.is_name_list]):
+        contents = [
+            (version.name, await _read_content(database, version), version.digest)
+            for version in name_lists
+        ]
+        result.workers = NameWorkers(worker_count, contents, threshold)
+    return result
+
+
+async def _read_content(database: Database, version: ListVersion) -> bytes:
+    if (content := await database.read(load_list_content, version)) is None:
+        raise OperationalError(f"the list {version.name} was replaced while it was loading")
+    return content
 
 
 def _index_list(version: ListVersion, content: bytes) -> IndexedList:

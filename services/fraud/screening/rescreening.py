@@ -133,6 +133,10 @@ class BackgroundScreening:
             )
 
         requests = await database.read(read_pending_requests)
+        for bank, bank_lists in lists.items():
+            await bank_lists.prefetch_in_workers(
+                party for request in requests if request.bank == bank for party in request.parties
+            )
         findings = []
         for request in requests:
             party_findings = await _match_parties(

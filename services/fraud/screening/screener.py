@@ -74,6 +74,8 @@ class Screener:
         self.books = books
         self.vault = vault
         self.lists: dict[int, LoadedLists] = {}
+        self.worker_count = 0
+        """The number of processes that help to search each set of lists."""
         self.status = ScreeningStatus()
         self.activation = ListActivation(books)
         self._threshold = threshold
@@ -180,7 +182,9 @@ class Screener:
         }
         if bank not in identical:
             lists = next(iter(identical.values()), None)
-            lists = lists or await load_lists(database, versions, threshold, self.lists.values())
+            lists = lists or await load_lists(
+                database, versions, threshold, self.lists.values(), self.worker_count
+            )
             self.lists[bank], self._loaded_thresholds[bank] = lists, threshold
             log.info("sanctions lists loaded", bank=bank, lists=[item.name for item in versions])
 
@@ -297,6 +301,8 @@ class Screener:
         ]
         if requests:
             await self.books.database.write_durably(store_certified_names, self.vault, requests)
+        named = (party for payment_parties in parties for party in payment_parties.parties)
+        await lists.prefetch_in_workers(named, (deadline_s - time.monotonic()) / 2)
         collected: dict[PaymentToScreen, Evidence] = {}
         is_current = lists.is_current(active_versions)
         for payment, payment_parties in zip(payments, parties, strict=True):
