@@ -1,4 +1,4 @@
-"""Alerts that give a month's warning before a server runs out of disk space or memory."""
+"""Alerts that warn before a server runs out of disk space or memory."""
 
 from typing import Final
 
@@ -37,6 +37,14 @@ CAPACITY_ALERTS: Final = (
         INTERVAL_S,
         "The disk of {{ $labels.node }} will be full within a month",
         f"{_DAYS_LEFT} Enlarge the disk, or prune a node's old blocks to another one.",
+    ),
+    AlertRule(
+        "MemoryLow",
+        Severity.TICKET,
+        "tallystick_memory_free_bytes < process_resident_memory_bytes / 4",
+        600,
+        "{{ $labels.node }} uses more than 80% of its memory limit",
+        "A node's state grows quickly while many payments are held or queued. Raise the limit.",
     ),
     AlertRule(
         "MemoryRunsOut",

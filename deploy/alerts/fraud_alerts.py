@@ -81,6 +81,14 @@ FRAUD_ALARMS: Final = (
         "It is {{ $value | humanizeDuration }} old. Newer listings are not screened.",
     ),
     AlertRule(
+        "ControlsRefused",
+        Severity.PAGE,
+        "tallystick_fraud_refused_controls > 0",
+        60,
+        "The ledger has refused blocks or freezes of {{ $labels.node }}",
+        "Outstanding: {{ $value }}. Tell the compliance officers.",
+    ),
+    AlertRule(
         "ScreeningFailing",
         Severity.PAGE,
         "tallystick_fraud_screening_error == 1",

@@ -64,6 +64,14 @@ HUB_ALARMS: Final = (
         "The money is in the settlement account, and no customer has been credited.",
     ),
     AlertRule(
+        "PaymentsPostponed",
+        Severity.PAGE,
+        "tallystick_iso_postponing == 1",
+        60,
+        "{{ $labels.node }} is postponing payments",
+        "Too many payments are held or queued. Run `tallystick bank check`.",
+    ),
+    AlertRule(
         "MessagesWait",
         Severity.TICKET,
         "tallystick_iso_oldest_seconds > 3600",

@@ -6,6 +6,7 @@ A check that cannot be made is an error of the capabilities that it covers, and 
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -83,6 +84,7 @@ from tallystick.services.iso.delivery.local_identity import LocalGateway
 from tallystick.services.iso.interbank.bank_file import read_bank_file
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
 from tallystick.services.iso.payment.payment_lookup import describe_gap
+from tallystick.services.iso.payment.waiting_room import read_waiting_room
 from tallystick.services.runtime.books_config import load_config as load_books
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.control_builder import DELEGATED_ROLES
@@ -124,6 +126,7 @@ class BankChecks:
             ("services", _PAYMENTS, self.check_services),
             ("ledger", _PAYMENTS, self.check_ledger),
             ("gateways", (SEND, RECEIVE), self.check_gateways),
+            ("capacity", (), self.check_capacity),
             ("screening", (SCREEN,), self.check_screening),
             ("four eyes", (SCREEN,), self.check_four_eyes),
             ("backup", (RESTORE,), self.check_backup),
@@ -259,6 +262,24 @@ class BankChecks:
             advice = "See the warnings above." if findings else advice
             findings.append(error_finding("gateways", "No other bank can be paid.", advice))
         return findings
+
+    def check_capacity(self) -> Iterator[Result]:
+        """Warn near the caps on held and queued payments, if `check_ledger` found the account."""
+        if (state := self._ledger_state) is None:
+            return
+        bank, account = state.account.participant, bytes.fromhex(self._gateway.account)
+        config = load_fraud(self._folder.fraud_config)
+        with suppress(OperationalError, Refused):  # `check_screening` reports these
+            room = query_books(
+                config, lambda books: books.run_query(read_waiting_room, bank, account)
+            )
+            if not room.allowance:
+                message = (
+                    f"The gateway postpones payments. Queued: {room.queued.total():,}. "
+                    f"Free places for held payments: {room.free_holds:,}."
+                )
+                remedy = "Fund the account, start the fraud service, or review the held payments."
+                yield (SEND,), warning_finding("capacity", message, remedy)
 
     def check_screening(self) -> Iterator[Result]:
         """Run the checks of `compliance check`, with the remedies that apply to a `bank.toml`."""

@@ -23,6 +23,7 @@ from tallystick.deploy.doctor.findings import (
     warning_finding,
 )
 from tallystick.services.compliance.cases.pending_payments import find_pending_hits
+from tallystick.services.compliance.cases.refused_controls import count_refused_controls
 from tallystick.services.compliance.restores.reopening import read_restored_ms
 from tallystick.services.compliance.screening.hits import requires_dual_approval_to_clear
 from tallystick.services.compliance.screening.lists import count_lost_freezes
@@ -203,6 +204,9 @@ class _BankChecks:
             message = f"Freezes that a restore has lost: {lost_count:,}. No payment is clear."
             advice = "Freeze these customers again, clear the hits, and then import the lists."
             yield error_finding("freezes", message, advice)
+        if refused_count := count_refused_controls(snapshot, bank).total:
+            message = f"Blocks and freezes that the ledger has refused: {refused_count:,}."
+            yield warning_finding("refusals", message, "Tell your compliance officers now.")
         pending_hits = find_pending_hits(snapshot, bank).values()
         outgoing = sum("open" in states.values() for states in pending_hits)
         held = load_stopped_payments(connection, STOPPED.c.bank == bank, STOPPED.c.state == "held")

@@ -161,7 +161,7 @@ class Books:
         """
 
         def run(connection: Connection) -> T:
-            return work(self._open_snapshot(connection), *args, **kwargs)
+            return work(self.open_snapshot(connection), *args, **kwargs)
 
         return await self.database.read(run)
 
@@ -173,7 +173,7 @@ class Books:
         changes.
         """
         return await self.database.read(
-            lambda connection: work(self._open_snapshot(connection, allow_older_format=True))
+            lambda connection: work(self.open_snapshot(connection, allow_older_format=True))
         )
 
     async def load_banks(self) -> Banks:
@@ -200,9 +200,10 @@ class Books:
                 RejectReason.NOT_READY, f"Block {height} has not been indexed yet."
             ) from None
 
-    def _open_snapshot(
+    def open_snapshot(
         self, connection: Connection, *, allow_older_format: bool = False
     ) -> ReadSnapshot:
+        """Read the ledger's tables in the caller's transaction, and with its isolation."""
         generation = connection.execute(_CURRENT).one_or_none()
         if generation is None:
             raise Refused(

@@ -50,6 +50,7 @@ from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.fraud.screening.composition import open_screener
 from tallystick.services.fraud.screening.control_sender import send_controls
 from tallystick.services.fraud.screening.enforcement import Control, HitEnforcement
+from tallystick.services.fraud.screening.refusal_watch import watch_refusals
 from tallystick.services.fraud.screening.rescreening import BackgroundScreening
 from tallystick.services.fraud.screening.screener import Screener
 from tallystick.services.fraud.settings_log import load_settings_log
@@ -206,6 +207,7 @@ async def _plan_instance_jobs(
     stream.progress.screening = screener.status
     background = BackgroundScreening(screener)
     active_jobs.append(background.run)
+    active_jobs.append(partial(watch_refusals, screener))
     if signer is not None and handler is not None:
 
         async def submit(drafts: Sequence[Control]) -> list[RejectReason | None]:

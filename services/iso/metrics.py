@@ -48,24 +48,7 @@ class GatewayMetrics:
             "Times that a stored message or response was corrupt, or contradicted the ledger.",
             registry=registry,
         )
-        self._waiting = Gauge(
-            "tallystick_iso_waiting", "Messages that have no final response yet.", registry=registry
-        )
-        self._oldest_s = Gauge(
-            "tallystick_iso_oldest_seconds",
-            "Age of the oldest message that has no final response yet.",
-            registry=registry,
-        )
-        self._outbox = Gauge(
-            "tallystick_iso_outbox_messages",
-            "Messages that the payment hub has not acknowledged.",
-            registry=registry,
-        )
-        self._outbox_oldest_s = Gauge(
-            "tallystick_iso_outbox_oldest_seconds",
-            "Age of the oldest message that the payment hub has not acknowledged.",
-            registry=registry,
-        )
+        self._add_backlog_metrics(registry)
         self._settlement_s = Histogram(
             "tallystick_iso_settlement_seconds",
             "Time from receiving a payment until reporting its settlement, including any wait.",
@@ -84,12 +67,37 @@ class GatewayMetrics:
             ["bank"],
             registry=registry,
         )
+        self.postponing = Gauge(
+            "tallystick_iso_postponing",
+            "1 while new payments wait because too many are held or queued.",
+            registry=registry,
+        )
         self.ready = Gauge("tallystick_iso_ready", "1 while `/readyz` succeeds.", registry=registry)
         for status in ("ACSC", "RJCT", "PDNG"):
             self.responses.labels(status)
         for reason in REASONS:
             self._rejections.labels(reason)
         self._add_instant_metrics(registry)
+
+    def _add_backlog_metrics(self, registry: CollectorRegistry) -> None:
+        self._waiting = Gauge(
+            "tallystick_iso_waiting", "Messages that have no final response yet.", registry=registry
+        )
+        self._oldest_s = Gauge(
+            "tallystick_iso_oldest_seconds",
+            "Age of the oldest message that has no final response yet.",
+            registry=registry,
+        )
+        self._outbox = Gauge(
+            "tallystick_iso_outbox_messages",
+            "Messages that the payment hub has not acknowledged.",
+            registry=registry,
+        )
+        self._outbox_oldest_s = Gauge(
+            "tallystick_iso_outbox_oldest_seconds",
+            "Age of the oldest message that the payment hub has not acknowledged.",
+            registry=registry,
+        )
 
     def _add_instant_metrics(self, registry: CollectorRegistry) -> None:
         self.instant_s = Histogram(

@@ -73,9 +73,10 @@ from tallystick.services.iso.payment.file_claims import FileClaims
 from tallystick.services.iso.payment.former_accounts import FormerAccounts
 from tallystick.services.iso.payment.freeze_watch import FreezeWatch
 from tallystick.services.iso.payment.instant_payments import InstantPayments
+from tallystick.services.iso.payment.ledger_components import Ledger
 from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
-from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
+from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment.payment_signer import PaymentSigner, longest_hold_ms
 from tallystick.services.iso.payment.peer_backlog import PeerBacklog
 from tallystick.services.iso.payment.pending_cancellation import PendingCanceller
@@ -84,6 +85,7 @@ from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.returns import ReturnReserver
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.payment.transaction_claims import TransactionClaims
+from tallystick.services.iso.payment.waiting_capacity import WaitingCapacity
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.legacy_output import take_over_output
 from tallystick.services.iso.reports.message_lookup import StoredMessages
@@ -309,6 +311,7 @@ def _build_message_handlers(
     sender, offers = (interbank.sender, interbank.offer_sender) if interbank else (None, None)
     instant = InstantPayments(config.instant, offers, responses.metrics)
     ledger = _build_ledger_components(config, wallet, reporter, vault, instant)
+    responses.metrics.postponing.set_function(ledger.capacity.is_full)
     give_up_ms = config.give_up_s * 1_000
     refunds = None
     if config.safe_refunds:
@@ -363,6 +366,7 @@ async def _start_intakes(
     instant.offers, instant.ordinary = offers, ordinary
     for intake in (ordinary, instant):
         intake.screen_refused = partial(screening.screen_refused, ledger.wallet.account)
+    ordinary.lacks_room = ledger.capacity.should_refuse
     await ordinary.begin()
     return ordinary, instant if config.instant else None
 
@@ -452,6 +456,7 @@ def _build_ledger_components(
         approvals,
         TransactionClaims(wallet, duplicate_check, refusals, books.database, vault, forms),
         instant,
+        WaitingCapacity(books, reporter.bank, wallet.account, wallet.now_ms),
     )
 
 

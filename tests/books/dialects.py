@@ -34,6 +34,7 @@ DIALECT_TESTS = tuple(
         "iso/delivery/test_receiving_budget.py",
         "iso/reports/test_report_pages.py",
         "iso/test_tracing.py",
+        "iso/test_waiting_capacity.py",
         "personal_data/test_key_upgrade.py",
         "personal_data/test_vault.py",
         "sql/",

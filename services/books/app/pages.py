@@ -59,6 +59,7 @@ from tallystick.services.books.web.request_context import (
 from tallystick.services.books.web.sessions import Sessions
 from tallystick.services.books.web.templating import SECURITY_HEADERS, PageRenderer
 from tallystick.services.compliance.cases.pending_payments import list_payment_hits
+from tallystick.services.compliance.cases.refused_controls import count_refused_controls
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.time_zones import load_time_zone
 
@@ -73,8 +74,11 @@ async def show_home_page(page_request: PageRequest) -> web.StreamResponse:
         return await supervision.show_supervision_page(page_request)
     # A colleague's link to the treasury page selects a day or an asset.
     if role is Role.OFFICER and not page_request.request.query.keys() & {"day", "asset"}:
-        as_of = await page_request.run_query(lambda snapshot, _: snapshot.as_of)
-        return page_request.render_page("officer_home.html", as_of)
+        bank = page_request.require_officer().bank
+        as_of, refused = await page_request.run_query(
+            lambda snapshot, _: (snapshot.as_of, count_refused_controls(snapshot, bank))
+        )
+        return page_request.render_page("officer_home.html", as_of, refused=refused)
     return await treasury.show_treasury_page(page_request)
 
 

@@ -145,6 +145,15 @@ LEGACY_ORDERS: Final = Table(
 """
 Index("iso_legacy_orders_file", LEGACY_ORDERS.c.file_key, LEGACY_ORDERS.c.position)
 
+ALLOWANCES: Final = Table(
+    "iso_allowances",
+    STORE,
+    Column("account", LargeBinary, primary_key=True),
+    Column("payments", Integer, nullable=False),
+    Column("counted_ms", BigInteger, nullable=False),
+)
+"""How many more payments the instances may sign before one counts the held and queued again."""
+
 GATEWAY: Final = Table(
     "iso_gateway",
     STORE,

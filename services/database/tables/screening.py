@@ -111,6 +111,7 @@ STOPPED: Final = Table(
 - `is_manual`: it was released without a message, to be credited by hand, so none is delivered.
 - `lacks_order`: its pending return was found on the ledger, and no order of officers is on record.
 """
+Index("screening_stopped_state", STOPPED.c.state)
 Index("screening_stopped_due", STOPPED.c.due_ms)
 Index("screening_stopped_payment", STOPPED.c.payment)
 

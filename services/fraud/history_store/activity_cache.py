@@ -20,6 +20,7 @@ from tallystick.services.sql.connections import Database, require_primary
 from tallystick.services.sql.leases import LeaseLost
 
 ENTRIES_MAX: Final = 20_000
+"""Maximum number of cached entries, besides those of the current batch."""
 BYTES_MAX: Final = 8_000_000
 """Maximum encoded size of the cached entries. A busy party's has tens of kilobytes."""
 

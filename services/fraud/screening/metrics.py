@@ -23,6 +23,7 @@ class ScreeningStatus:
     """The number of banks whose directory is not yet completely screened against their lists."""
     payments: Counter[str] = field(default_factory=Counter)
     unnamed_payments: int = 0
+    refused_controls: int = 0
 
     def collect(self) -> Iterator[Metric]:
         """Yield the metrics for a Prometheus scrape."""
@@ -63,4 +64,9 @@ class ScreeningStatus:
             "tallystick_fraud_rescreening_banks",
             "Banks whose directory is not yet completely screened against their current lists.",
             self.rescreening,
+        )
+        yield GaugeMetricFamily(
+            "tallystick_fraud_refused_controls",
+            "Outstanding blocks and freezes that the ledger has refused.",
+            self.refused_controls,
         )

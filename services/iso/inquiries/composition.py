@@ -10,7 +10,8 @@ from tallystick.services.iso.inquiries.requested_statuses import RequestedStatus
 from tallystick.services.iso.inquiries.responder import InquiryHandler, NoticeSender
 from tallystick.services.iso.inquiries.shared_reads import SharedReads
 from tallystick.services.iso.inquiries.stored_statuses import StoredStatuses
-from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
+from tallystick.services.iso.payment.ledger_components import Ledger
+from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.report_pages import ReportPages
 

@@ -65,8 +65,8 @@ from tallystick.services.iso.messages.payment_status import (
 )
 from tallystick.services.iso.messages.recall_parts import split_recall
 from tallystick.services.iso.messages.status_requests import build_status_request
+from tallystick.services.iso.payment.ledger_components import Ledger
 from tallystick.services.iso.payment.payment_lookup import describe_gap, find_settled_payments
-from tallystick.services.iso.payment.payment_processor import Ledger
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.report_pages import ReportPages
 from tallystick.services.iso.reports.report_requests import generate_requested_reports

@@ -25,8 +25,9 @@ from tallystick.services.iso.messages.message_ids import (
 )
 from tallystick.services.iso.messages.payment_status import BLOCKED, Verdict
 from tallystick.services.iso.payment.approval_requests import status_for_approval
+from tallystick.services.iso.payment.ledger_components import Ledger
 from tallystick.services.iso.payment.payment_attempts import needs_attempt_assignment
-from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
+from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
 from tallystick.services.iso.status.lookups import MarkerUse, Unused
 from tallystick.services.iso.status.markers import Claim

@@ -36,9 +36,10 @@ from tallystick.services.iso.messages.payment_status import (
     Verdict,
 )
 from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
+from tallystick.services.iso.payment.ledger_components import Ledger
 from tallystick.services.iso.payment.ledger_status import Candidate
 from tallystick.services.iso.payment.payment_lookup import may_bank_have_paid
-from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
+from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
 from tallystick.services.iso.payment.step_plan import plan_steps
 from tallystick.services.iso.screening.refund_gate import RefundGate

@@ -99,6 +99,7 @@ class Upload(NamedTuple):
     content: bytes
     traceparent: str = ""
     is_overloaded: bool = False
+    is_request: bool = False
 
 
 class SmallFile(NamedTuple):
@@ -138,6 +139,8 @@ class Intake:
         self._shared_account = shared_account
         self.is_paused = False
         """Set while the outbox is full."""
+        self.lacks_room: Callable[[Sequence[Message]], bool] = lambda _: False
+        """Returns whether a request's payments would wait for places under the ledger's caps."""
         self.screen_refused: Callable[[Iterable[bytes]], Awaitable[None]] | None = None
         """Receives the content of a refused file or request before its rejection is reported."""
         self._database = database
@@ -165,14 +168,16 @@ class Intake:
         """Validate and store the messages of an HTTP request, together with concurrent ones.
 
         Raises:
-            Refused: `is_overloaded` is set, and a small request has only new payments.
+            Refused: `is_overloaded` or `lacks_room`, and a small request has only new payments.
         """
         if len(body) > SMALL_FILE_BYTES_MAX:
             result = await self.ingest_file([body], is_request=True, traceparent=traceparent)
         elif is_overloaded and await self._is_new_transfer(body):
             raise Refused(RejectReason.OVERLOADED, OVERLOADED_TEXT)
         else:
-            result = await self._requests.submit(Upload(body, traceparent, is_overloaded))
+            result = await self._requests.submit(
+                Upload(body, traceparent, is_overloaded, is_request=True)
+            )
         if result.rejection and self.screen_refused:
             await self.screen_refused([body])
         return result
@@ -213,9 +218,10 @@ class Intake:
         keys = {
             index: [key for message in messages for key in list_message_keys(message)]
             for index, (messages, upload) in enumerate(files)
-            if upload.is_overloaded
+            if upload.is_request
             and not any(message.faults for message in messages)
             and all(is_payment_message(message) or is_summary(message) for message in messages)
+            and (upload.is_overloaded or self.lacks_room(messages))
         }
         if not keys:
             return {}

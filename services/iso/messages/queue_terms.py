@@ -69,6 +69,13 @@ class QueueTerms:
     """The payment must be ordered before this time, or it would settle on a later business day."""
 
 
+def get_priority(message: Message) -> Priority:
+    """Return a payment's settlement priority."""
+    content = message.content
+    code = content.priority if isinstance(content, _INTERBANK) else None
+    return _PRIORITIES.get(code, Priority.NORMAL)
+
+
 def compute_queue_terms(
     message: Message,
     now: datetime,
@@ -129,7 +136,6 @@ def compute_queue_terms(
         )
     if earliest_ms >= now_ms + WAIT_MS_MAX:
         return NOT_DUE
-    priority = content.priority if isinstance(content, _INTERBANK) else None
     next_day = None
     if business_day and is_firm and not is_instant:
         next_day = calendar.day_at(business_day.close_ms)
@@ -137,7 +143,7 @@ def compute_queue_terms(
     return QueueTerms(
         min(settle_by_ms, now_ms + WAIT_MS_MAX),
         earliest_ms if earliest_ms > now_ms - CLOCK_SKEW_MAX.seconds * 1_000 else 0,
-        _PRIORITIES.get(priority, Priority.NORMAL),
+        get_priority(message),
         isinstance(content, CustomerTransfer | Initiation),
         None if next_day is None else next_day.open_ms,
     )

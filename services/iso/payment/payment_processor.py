@@ -13,7 +13,7 @@ signed bytes are in the database.
 import asyncio
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import tzinfo
 from functools import partial
 from typing import Protocol
@@ -42,21 +42,16 @@ from tallystick.services.iso.payment.answer_groups import (
     AnswerSource,
     run_concurrently,
 )
-from tallystick.services.iso.payment.approval_requests import PaymentApprovals, status_for_approval
+from tallystick.services.iso.payment.approval_requests import status_for_approval
 from tallystick.services.iso.payment.approval_stage import ApprovalStage
-from tallystick.services.iso.payment.customer_check import CustomerCheck
-from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.payment.delivery_obstacles import (
     explain_delivery_failure,
     list_open_refusals,
 )
-from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.early_payments import should_accept_early
-from tallystick.services.iso.payment.file_claims import FileClaims
-from tallystick.services.iso.payment.instant_payments import InstantPayments
+from tallystick.services.iso.payment.ledger_components import Ledger
 from tallystick.services.iso.payment.ledger_status import LedgerStatus, ResolvedPayment
 from tallystick.services.iso.payment.lost_records import LostRecords
-from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.payment_records import store_signed
 from tallystick.services.iso.payment.payment_routes import (
     PaymentWithRow,
@@ -65,10 +60,9 @@ from tallystick.services.iso.payment.payment_routes import (
     Routing,
     StatusesByMessage,
 )
-from tallystick.services.iso.payment.payment_signer import PaymentSigner, SigningTerms
+from tallystick.services.iso.payment.payment_signer import SigningTerms
 from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
-from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
-from tallystick.services.iso.payment.returns import ReturnReserver, may_omit_message
+from tallystick.services.iso.payment.returns import may_omit_message
 from tallystick.services.iso.payment.routed_payment import (
     RoutedPayment,
     build_interbank_messages,
@@ -79,8 +73,8 @@ from tallystick.services.iso.payment.step_plan import (
     plan_steps,
     plan_steps_after_obstacles,
 )
-from tallystick.services.iso.payment.transaction_claims import TransactionClaims
 from tallystick.services.iso.payment.value_dates import ValueDates
+from tallystick.services.iso.payment.waiting_capacity import POSTPONED
 from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.screening.screener import MessageScreening
 from tallystick.services.iso.status.comparison import get_id_status
@@ -91,7 +85,6 @@ from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import Row
 from tallystick.services.iso.store.withheld_rejections import record_refusals
 from tallystick.services.sql.connections import Database
-from tallystick.wallet.client import Wallet
 from tallystick.wallet.keys.external import run_batch_signing
 
 
@@ -101,24 +94,6 @@ class PaymentMessageSender(Protocol):
     async def hand_over(
         self, bank: int, payments: Sequence[OutboundPayment]
     ) -> list[Row | DeliveryFailure]: ...
-
-
-@dataclass(frozen=True, slots=True)
-class Ledger:
-    """The ledger operations that the payment processor depends on."""
-
-    wallet: Wallet
-    before: DuplicateCheck
-    refusals: RefusalRecorder
-    returns: ReturnReserver
-    signing: PaymentSigner
-    claims: FileClaims
-    rules: NetworkRules
-    restrictions: CustomerRestrictions
-    customers: CustomerCheck
-    approvals: PaymentApprovals
-    transactions: TransactionClaims
-    instant: InstantPayments
 
 
 class PaymentProcessor:
@@ -269,6 +244,8 @@ class PaymentProcessor:
         unsigned = [payment for payment in unsigned if payment[0].number not in blocked]
         routed, refusals = await self._route_payments(unsigned, routes, lookup_ms)
         by_bank = await self._approval_stage.apply(routed, approvals, refusals)
+        if postponed := await self._ledger.capacity.remove_postponed(by_bank.values()):
+            yield dict.fromkeys(postponed, POSTPONED)
         reports = asyncio.Queue[StatusesByMessage | None]()
         report = reports.put_nowait
         answers = AnswerCollector(self._list_answer_sources(by_bank), self._wallet.now_ms)
@@ -456,10 +433,13 @@ class PaymentProcessor:
         payable = [payment for payment in delivered if not payment.needs_approval]
         sign = self._approval_stage.sign_payments
         signed = await run_batch_signing(self._wallet.signer, sign, payable) if payable else {}
+        excess: set[int] = set()
         if ready:
             raw = {number: transaction.raw for number, transaction in signed.items()}
             records = self._screening, self._wallet.account, delivered + failed, raw, postponed_ids
-            refused, keys = await self._database.write_durably(store_signed, *records)
+            refused, excess, keys = await self._database.write_durably(
+                store_signed, self._ledger.capacity, *records
+            )
             payable = [payment for payment in payable if payment.row.number not in refused]
             await self._screening.wait_for_large_batch(keys)
         if large := [payment for payment in delivered if payment.needs_approval]:
@@ -470,12 +450,23 @@ class PaymentProcessor:
             (replace(payment.row, signed=transaction.raw), payment.message)
             for payment, transaction in zip(payable, transactions, strict=True)
         ]
+        unplaced = [payment for payment in ready if payment.row.number in excess]
         await run_concurrently(
             [
                 self._report_unpaid(stopped, lookup_ms, report),
                 self._ledger.instant.submit(self._submitter, stored, report, transactions),
+                self._sign_when_placed(lookup_ms, report, Answers(unplaced, results)),
             ]
         )
+
+    async def _sign_when_placed(self, lookup_ms: int, report: Report, answers: Answers) -> None:
+        """Try again if places under the ledger's caps become free soon, or else postpone."""
+        if not (unplaced := answers.payments):
+            return
+        if await self._ledger.capacity.wait_for_places(unplaced, lookup_ms):
+            await self._sign_and_submit(lookup_ms, report, answers)
+        else:
+            report({payment.row.number: POSTPONED for payment in unplaced})
 
     async def _deliver_messages(
         self, sender: PaymentMessageSender, bank: int, routed: Sequence[RoutedPayment]

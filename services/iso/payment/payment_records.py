@@ -1,6 +1,7 @@
 """Stores everything that must be durable before payments are submitted, in one transaction."""
 
 from collections.abc import Collection, Mapping, Sequence
+from typing import NamedTuple
 
 from sqlalchemy import Connection, select
 
@@ -8,26 +9,39 @@ from tallystick.services.compliance.screening.requests import outgoing_request_k
 from tallystick.services.database.store.customer_payments import add_customer_payments
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
+from tallystick.services.iso.payment.waiting_capacity import WaitingCapacity
 from tallystick.services.iso.screening.screener import MessageScreening
 from tallystick.services.iso.store import interbank_store, message_store
 
 
+class StoredPayments(NamedTuple):
+    """The result of `store_signed`."""
+
+    refused: set[int]
+    """The numbers of the messages that must not be submitted."""
+    excess: set[int]
+    """Those of them that found no place under the ledger's caps. Nothing of them is stored."""
+    request_keys: list[bytes]
+
+
 def store_signed(
     connection: Connection,
+    capacity: WaitingCapacity,
     screening: MessageScreening,
     payer: bytes,
     payments: Sequence[RoutedPayment],
     signed: Mapping[int, bytes],
     postponed_ids: Collection[bytes],
-) -> tuple[set[int], list[bytes]]:
-    """Store the payments' customers, evidence, screening requests and signed transactions.
-
-    Returns the numbers of the messages that must not be submitted, and the requests' keys.
-    """
+) -> StoredPayments:
+    """Store the payments' customers, evidence, screening requests and signed transactions."""
+    payable = [payment for payment in payments if payment.row.number in signed]
+    excess = capacity.take_places(connection, payable)
+    payments = [payment for payment in payments if payment.row.number not in excess]
     open_ids = message_store.lock_unsigned_messages(connection, (item.row.key for item in payments))
     payments = [payment for payment in payments if payment.row.key in open_ids]
     keys = store_records(connection, screening, payer, payments, postponed_ids)
-    return message_store.store_signed(connection, signed, list(open_ids)), keys
+    refused = message_store.store_signed(connection, signed, list(open_ids))
+    return StoredPayments(refused, excess, keys)
 
 
 def store_records(

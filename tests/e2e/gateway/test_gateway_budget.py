@@ -26,7 +26,7 @@ from tallystick.services.compliance.screening.requests import (
 from tallystick.services.iso import api, scheduler, worker
 from tallystick.services.iso.delivery import handovers
 from tallystick.services.iso.delivery.sender import DeliveryFailure
-from tallystick.services.iso.payment import duplicate_check
+from tallystick.services.iso.payment import duplicate_check, waiting_capacity
 from tallystick.services.iso.status import markers
 from tallystick.services.iso.status.lookups import Unavailable, Unused
 from tallystick.services.iso.store import message_store
@@ -44,7 +44,7 @@ __all__ = ["payer"]
 PER_BATCH = {
     "reads": 5,  # approvals, routes, customers, the other bank's descriptor, and freezes
     "durable commits": 3,  # the messages, all that precedes their submission, and the responses
-    "statements": 37,
+    "statements": 38,
     "key reads": 5,
     "key statements": 5,
     "decryptions": 1,  # the directory's entry for the other bank
@@ -93,6 +93,7 @@ def _no_timers(monkeypatch):
     monkeypatch.setattr(handovers, "WAIT_PER_MESSAGE_S", 3_600)
     monkeypatch.setattr(CredentialStore, "watch", lambda _: asyncio.sleep(3_600))
     monkeypatch.setattr(api, "FIRST_POLL_S", 3_600)
+    monkeypatch.setattr(waiting_capacity, "RECOUNT_MS", 3_600_000)
     monkeypatch.setattr(vault, "KEY_CACHE_S", 3_600)
 
 

@@ -4,6 +4,7 @@ import asyncio
 import re
 import shutil
 import uuid
+from collections import Counter
 from collections.abc import Iterator
 from datetime import UTC, date, datetime, timedelta
 from functools import partial
@@ -23,7 +24,9 @@ from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.transactions import Priority
 from tallystick.network.wire.transactions.queues import BusinessDay, date_to_number
 from tallystick.services.iso.messages.queue_terms import QueueTerms
+from tallystick.services.iso.payment import waiting_capacity
 from tallystick.services.iso.payment.payment_signer import SigningTerms
+from tallystick.services.iso.payment.waiting_room import WaitingRoom
 from tallystick.services.iso.reports.account_reports import ReportFile
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.keys.signers import LocalSigner
@@ -120,7 +123,7 @@ async def test_may_wait_option_holds_funded_payment_and_queues_unfunded_one(net,
     assert await fetch_payee_balance(net) == before + 6_00
 
 
-async def test_full_queue_rejects_payment_until_recall_frees_slot(net, gateway_dir):
+async def test_full_queue_rejects_payment_until_recall_frees_slot(net, gateway_dir, monkeypatch):
     last, overflow, retried = (str(uuid.uuid4()) for _ in range(3))
 
     def usd_order(uetr: str) -> str:
@@ -135,7 +138,14 @@ async def test_full_queue_rejects_payment_until_recall_frees_slot(net, gateway_d
             for n in range(1, bounds.QUEUE_PAYMENTS_MAX)
         ]
         await signer.wallet.submit_many(payments, wait="ordered")
+        queued = Counter(USD=len(payments))
+        monkeypatch.setattr(
+            waiting_capacity, "read_waiting_room", lambda *_: WaitingRoom(1_000, queued)
+        )
         assert await gateway.answers(usd_order(last)) == ["PDNG"]
+        assert "queued until" not in gateway.responses[0]  # It is postponed.
+        queued.clear()  # as if the books lagged behind the treasurer who has filled the queue
+        assert await gateway.process_messages() == []
         assert await gateway.answers(usd_order(overflow)) == ["RJCT QUEUE_FULL"]
         assert await gateway.answers(build_message(last, RECALL)) == ["CNCL", "RJCT DS02"]
         assert await gateway.answers(usd_order(retried)) == ["PDNG"]

@@ -10,6 +10,7 @@ from localnet.waiting import TIMEOUT_S
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.iso import scheduler, worker
+from tallystick.services.iso.intake.file_intake import Upload
 from tallystick.services.iso.messages.payment_status import PENDING, Verdict
 from tallystick.services.iso.store import message_store
 from tallystick.services.sql.connections import open_database
@@ -59,6 +60,16 @@ async def test_five_times_the_capacity_keeps_the_rate_and_costs_one_read(gateway
         rows = await gateway.worker._select_batch(gateway.worker._ordinary)
         await gateway.worker._run_batch(gateway.worker._ordinary, rows, {})
         assert len(gateway.read_statuses()) == round_ * CAPACITY
+
+
+async def test_cap_on_waiting_payments_refuses_new_requests_but_no_file_or_resend(gateway):
+    gateway.intake.lacks_room = lambda _: True
+    (text,) = map(payment_xml, make_uetrs(1))
+    with pytest.raises(Refused, match="overloaded"):
+        await post(gateway, text)
+    results = gateway.intake.ingest_small_files([Upload(text.encode())])
+    assert [result.new async for result in results] == [1]
+    assert (await post(gateway, text)).repeated
 
 
 async def test_overload_refuses_no_resend_recall_or_invalid_request(gateway):

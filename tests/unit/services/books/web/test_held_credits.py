@@ -2,6 +2,7 @@
 
 import errno
 import json
+import re
 
 import pytest
 from sqlalchemy import delete
@@ -25,6 +26,7 @@ from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.screening.incoming_payments import screen_credited_accounts
+from tallystick.services.fraud.screening.refusal_watch import update_refusal_count
 from tallystick.services.iso.delivery import atomic_folder
 from tallystick.services.iso.delivery.inbound_delivery import RETRY_LOG_MS, to_outbox_entry
 from tallystick.services.iso.reports import notifications
@@ -318,6 +320,14 @@ def test_release_waits_for_a_block_whose_outcome_is_unknown(gateway):
     assert gateway.is_delivered(incoming)
 
 
+def read_refusals(gateway) -> tuple[int, list[str]]:
+    """Return the metric of refusals, and what the officers' first page says was refused."""
+    screener = gateway.bank.screening.screener
+    gateway.run(update_refusal_count(screener))
+    page = gateway.bank.sign_in().open("/").text
+    return screener.status.refused_controls, re.findall(r"The ledger refused ([^.]+)", page)
+
+
 def test_case_says_that_the_money_was_spent_and_it_is_blocked_when_funds_arrive(tmp_path):
     name = "Ravenko Stellmire"
     with open_receiving_bank(tmp_path) as gateway:
@@ -328,8 +338,10 @@ def test_case_says_that_the_money_was_spent_and_it_is_blocked_when_funds_arrive(
         gateway.work()
         gateway.bank.decide(name, "confirm_hit")
         assert "was spent before it could be blocked" in gateway.close_case(name).text
+        assert read_refusals(gateway) == (1, ["1 block"])
         ledger.seal(ledger.make_issue(gateway.account, 2))
         gateway.work()
+        assert read_refusals(gateway) == (0, [])
         assert gateway.close_case(name).status == 303
         gateway.scenario.seal(
             "!overdrawn paid",

@@ -1,6 +1,7 @@
 """No money of an outgoing payment with a sanctions hit returns to its payer unnoticed."""
 
 import math
+import re
 from os import urandom
 from types import SimpleNamespace
 
@@ -317,6 +318,7 @@ def test_case_says_why_the_ledger_refused_a_freeze(gateway, monkeypatch):
         bank.enforce()
     monkeypatch.undo()
     assert RejectReason.TOO_MANY_RESTRICTIONS.sentence in gateway.close_case(name).text
+    assert re.search(r"refused [^.]*1 freeze", bank.sign_in().open("/").text)
     bank.enforce()
     assert gateway.close_case(name).status == 303
 

@@ -1,0 +1,154 @@
+"""Postpones payments while the account is near the ledger's cap on holds or on queued payments.
+
+Places are taken in the transaction that stores the signed payments, under a row lock that all
+instances share. That row has the number of payments that are certain to fit, so most batches cost
+one statement, and only the others count the `WaitingRoom` again. Instant payments never wait on the
+ledger, and need no place.
+"""
+
+import asyncio
+import math
+import time
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+import structlog
+from sqlalchemy import Connection, bindparam, text, update
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.wire.transactions import Priority
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.tables.gateway import ALLOWANCES
+from tallystick.services.iso.messages.message_ids import is_payment_message
+from tallystick.services.iso.messages.payment_status import PENDING, Verdict
+from tallystick.services.iso.messages.queue_terms import get_priority
+from tallystick.services.iso.payment.amounts import get_currency
+from tallystick.services.iso.payment.routed_payment import RoutedPayment
+from tallystick.services.iso.payment.waiting_room import (
+    WaitingRoom,
+    count_in_flight,
+    read_waiting_room,
+)
+from tallystick.services.sql.connections import require_primary
+
+RECOUNT_MS: Final = 5_000
+"""The lifetime of a count. The bank's staff can take places too."""
+POLL_S: Final = 0.25
+WAIT_MS_MAX: Final = 10_000
+"""The age up to which a batch waits for payments in flight to free their places."""
+SHORTAGE_S: Final = 15.0
+"""How long a shortage is remembered. The worker retries a postponed payment sooner."""
+POSTPONED: Final = Verdict(
+    PENDING, None, "Too many of the bank's payments are pending. This one follows when they end."
+)
+
+_TAKE: Final = (
+    update(ALLOWANCES)
+    .where(ALLOWANCES.c.account == bindparam("payer"), ALLOWANCES.c.payments >= bindparam("count"))
+    .where(ALLOWANCES.c.counted_ms.between(bindparam("earliest_ms"), bindparam("latest_ms")))
+    .values(payments=ALLOWANCES.c.payments - bindparam("count"))
+)
+_SET: Final = text(
+    "INSERT INTO iso_allowances (account, payments, counted_ms) VALUES (:payer, :count, :now_ms) "
+    "ON CONFLICT (account) DO UPDATE "
+    "SET payments = excluded.payments, counted_ms = excluded.counted_ms"
+)
+
+log = structlog.get_logger("iso")
+
+
+@dataclass(slots=True)
+class WaitingCapacity:
+    """Admits the payments of one account. Methods identify payments by their message's number."""
+
+    books: Books
+    bank: int
+    account: bytes
+    now_ms: Callable[[], int]
+    _full_until_s: float = -math.inf
+    _refused_until_s: dict[str, float] = field(default_factory=dict)
+    """Until when the hub must keep its new ordinary payments, by asset."""
+
+    def is_full(self) -> bool:
+        """Return whether held or queued payments have recently left no place for a payment."""
+        return time.monotonic() < self._full_until_s
+
+    def should_refuse(self, messages: Sequence[Message]) -> bool:
+        """Return whether all of a request's payments are ordinary ones that would be postponed."""
+        return self.is_full() and all(
+            get_priority(message) is Priority.NORMAL
+            and time.monotonic() < self._refused_until_s.get(get_currency(message), -math.inf)
+            for message in filter(is_payment_message, messages)
+        )
+
+    async def remove_postponed(self, groups: Collection[list[RoutedPayment]]) -> set[int]:
+        """During a shortage, take out the payments whose messages are not worth sending yet."""
+        payments = [payment for group in groups for payment in group]
+        if not (self.is_full() and payments):
+            return set()
+        room = await self.books.run_query(read_waiting_room, self.bank, self.account)
+        postponed = self._record_shortage(room, payments)
+        for group in groups:
+            group[:] = [payment for payment in group if payment.row.number not in postponed]
+        return postponed
+
+    def take_places(self, connection: Connection, payments: Sequence[RoutedPayment]) -> set[int]:
+        """Return the payments that do not fit. The transaction must store the others as signed."""
+        if not (count := sum(map(_needs_place, payments))):
+            return set()
+        now_ms, payer = self.now_ms(), {"payer": self.account}
+        period = {"earliest_ms": now_ms - RECOUNT_MS, "latest_ms": now_ms + RECOUNT_MS}
+        if connection.execute(_TAKE, {**payer, **period, "count": count}).rowcount:
+            return set()
+        connection.execute(_SET, {**payer, "now_ms": now_ms, "count": 0})  # takes the lock
+        room = self._count_places(self.books.open_snapshot(connection))
+        excess = _find_excess(room, payments)
+        connection.execute(_SET, {**payer, "now_ms": now_ms, "count": room.allowance})
+        return excess
+
+    async def wait_for_places(self, payments: Sequence[RoutedPayment], started_ms: int) -> bool:
+        """Wait briefly for payments in flight to end, and return whether one of these now fits."""
+        while True:
+            await asyncio.sleep(POLL_S)
+            with require_primary():
+                room = await self.books.run_query(self._count_places)
+            is_in_time = self.now_ms() - started_ms < WAIT_MS_MAX
+            if any(map(room.admit, payments)):
+                return is_in_time
+            room.in_flight = 0
+            if len(self._record_shortage(room, payments)) == len(payments) or not is_in_time:
+                return False
+
+    def _count_places(self, snapshot: ReadSnapshot) -> WaitingRoom:
+        # In this order, a payment that the books index meanwhile counts twice instead of never.
+        in_flight = count_in_flight(snapshot, self.account)
+        room = read_waiting_room(snapshot, self.bank, self.account)
+        room.in_flight = in_flight
+        return room
+
+    def _record_shortage(self, room: WaitingRoom, payments: Sequence[RoutedPayment]) -> set[int]:
+        """Return the payments that do not fit, and remember if waiting payments are the cause."""
+        is_full, excess = not room.allowance, _find_excess(room, payments)
+        if not is_full:
+            self._full_until_s = -math.inf
+            self._refused_until_s.clear()
+        elif excess:
+            if not self.is_full():
+                log.warning("too many payments are held or queued; new ones are postponed")
+            self._full_until_s = time.monotonic() + SHORTAGE_S
+            for payment in payments:
+                # Payments for a later time are no reason to refuse those that would settle now.
+                queue = payment.terms.queue
+                if payment.row.number in excess and not (queue and queue.earliest_ms):
+                    self._refused_until_s[payment.amount.currency] = self._full_until_s
+        return excess
+
+
+def _needs_place(payment: RoutedPayment) -> bool:
+    return not payment.needs_approval and bool(payment.terms.may_hold or payment.terms.queue)
+
+
+def _find_excess(room: WaitingRoom, payments: Sequence[RoutedPayment]) -> set[int]:
+    candidates = filter(_needs_place, payments)
+    return {payment.row.number for payment in candidates if not room.admit(payment)}
