@@ -24,6 +24,7 @@ from tallystick.cli.wallet_support.output import (
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 from tallystick.wallet.core.payee_file import (
+    FILE_BYTES_MAX,
     FILE_ROWS_MAX,
     PayeeFile,
     PayeeLine,
@@ -31,7 +32,6 @@ from tallystick.wallet.core.payee_file import (
     split_into_batches,
 )
 from tallystick.wallet.core.payment_columns import LineError
-from tallystick.wallet.core.payment_table import FILE_BYTES_MAX
 from tallystick.wallet.errors import BadFile, NotFound
 from tallystick.wallet.history.payees import AddedPayees, KnownPayee, Payees
 from tallystick.wallet.transport.network_file import read_size_limited_file

@@ -2,8 +2,10 @@
 subject requests.
 """
 
+import asyncio
 import json
 import shlex
+import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -25,14 +27,17 @@ from tallystick.cli.personal_data.report import (
     NOT_ERASABLE,
     ambiguous_person_message,
     describe_names,
+    format_retention_result,
     format_subject_data,
     payment_to_json,
     subject_data_to_json,
 )
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.common.clock import unix_ms
+from tallystick.common.errors import OperationalError
 from tallystick.services.books.people import erasure, person_separation
 from tallystick.services.books.people.certified_erasure import (
+    PURGE_NOTICE,
     ErasureForbidden,
     ErasureResult,
     erase_and_certify,
@@ -49,8 +54,11 @@ from tallystick.services.books.people.person_scope import (
     find_people,
 )
 from tallystick.services.books.people.person_separation import separate_corrected_people
+from tallystick.services.books.people.purge import purge_traces
+from tallystick.services.books.people.retention import RetentionResult, RetentionRun
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.iso.screening.withheld_records import omit_withheld_records
+from tallystick.services.iso.store.needed_messages import has_needed_messages
 from tallystick.services.personal_data.identifiers import NAME, identifiers_for_query
 from tallystick.services.personal_data.vault import PersonId
 
@@ -264,7 +272,7 @@ def repair(
     as_json: Json = False,
 ) -> None:
     """Reconcile the books database with its encryption key database: finish incomplete erasures of
-    personal data, and rebuild the search index.
+    personal data, and rebuild the search index if it is stale.
 
     The services may keep running.
     """
@@ -285,6 +293,57 @@ def repair(
         )
 
     run_with_books(config, reconcile_keys)
+
+
+@people_app.command("maintain")
+def maintain(
+    config: BooksConfigFile,
+    dry_run: Annotated[
+        bool,
+        typer.Option("--dry-run", help="Only show who would be erased with erase_expired."),
+    ] = False,
+    as_json: Json = False,
+) -> None:
+    """Run the books service's nightly job now.
+
+    It compares the database with its keys, and runs a purge that is due. If `erase_expired` is set,
+    it erases the people whose retention period has ended.
+    """
+    from tallystick.services.books.app.nightly_job import run_nightly_job
+
+    async def run_job(books: Books, settings: "BooksConfig") -> RetentionResult:
+        now_ms = unix_ms()
+        run = RetentionRun(books, KINDS, has_needed_messages, settings.keep_years, now_ms, dry_run)
+        if dry_run:
+            return await run.run()
+        retention = run if settings.erase_expired else None
+        job = asyncio.create_task(run_nightly_job(books, KINDS, retention, now_ms))
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, job.cancel)
+        try:
+            return await job
+        except asyncio.CancelledError:
+            raise OperationalError("the job was stopped; the next run continues it") from None
+
+    result = run_with_books(config, run_job)
+    document: dict[str, object] = {
+        "dry_run": dry_run,
+        "erased": result.erased,
+        "kept": result.kept,
+        "examples": result.examples,
+        "paused": result.paused or None,
+    }
+    print_result(as_json, document, *format_retention_result(result, dry_run))
+
+
+@people_app.command("purge")
+def purge(config: BooksConfigFile, as_json: Json = False) -> None:
+    """Remove the traces of earlier erasures now.
+
+    Payments wait while the key database is rewritten, and continue while every record is indexed
+    with a new search secret. If the command is interrupted, it resumes where it stopped.
+    """
+    run_with_books(config, lambda books, _: purge_traces(books, KINDS))
+    print_result(as_json, {"purged": True}, "The purge is complete. Take a new backup.")
 
 
 def _list_linked_identifiers(books: Books, identifier: str) -> list[str]:
@@ -356,7 +415,7 @@ def _print_erasure_result(file: Path, result: ErasureResult, as_json: bool) -> N
         f"{mark}, which others have used: its joint records, and its records in earlier backups"
         for mark in shared_accounts
     ]
-    not_reached += NOT_ERASABLE
+    not_reached += (*NOT_ERASABLE, PURGE_NOTICE)
     document: dict[str, object] = {
         "certificate": str(file),
         "records": deleted_records,

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from tallystick.network.proofs.payment_details import uetr_from_id
 from tallystick.services.books.people.erasure import SubjectData
+from tallystick.services.books.people.retention import RetentionResult
 from tallystick.services.database.queries.rejection_advice import format_money
 from tallystick.services.database.view_models import Line
 from tallystick.services.personal_data.record_kinds import retention_end_date
@@ -91,6 +92,16 @@ def format_subject_data(data: SubjectData, keep_years: int, today: date) -> list
     obstacles = data.find_erasure_blockers(keep_years, today)
     lines += [f"may not be erased: {obstacle}" for obstacle in obstacles] or ["may be erased"]
     return lines
+
+
+def format_retention_result(result: RetentionResult, is_dry_run: bool) -> list[str]:
+    """Return how many people a run has erased, and why it has kept the others."""
+    lines = [f"erasures are paused: {result.paused}"] if result.paused else []
+    lines.append(f"people {'to erase' if is_dry_run else 'erased'}: {result.erased:,}")
+    lines += [f"  {identifier.replace(':', ' ', 1)}" for identifier in result.examples]
+    return lines + [
+        f"identifiers kept ({reason}): {count:,}" for reason, count in result.kept.items()
+    ]
 
 
 def payment_to_json(line: Line) -> dict[str, Any]:

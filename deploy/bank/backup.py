@@ -246,7 +246,7 @@ def _verify_backup(folder: Path, backup: BankBackup) -> None:
     verify_checksum(books / books_manifest.STORE_FILES[manifest.engine], manifest.store_sha256)
     if manifest.store_secret is not None and manifest.keys_file is not None:
         verify_checksum(books / manifest.keys_file, manifest.keys_sha256)
-        with open_key_backup(books / manifest.keys_file, manifest.store_secret):
+        with open_key_backup(books / manifest.keys_file, manifest.store_secret, is_intact=True):
             pass
     config = folder / SETTINGS_FILES[BOOKS]
     store = open_backup_store(database_url(load_books(config), config.parent))

@@ -48,7 +48,12 @@ def plan_books_settings(context: SetupContext) -> tuple[list[Change], str]:
     if settings.database.startswith(SQLITE):
         file = context.folder.path / database.removeprefix(SQLITE)
         database = SQLITE + os.path.relpath(file, path.parent)
-    generated = {"database": database, "webhooks": list(settings.webhooks) or None}
+    generated: dict[str, object] = {
+        "database": database,
+        "webhooks": list(settings.webhooks) or None,
+        "keep_years": settings.keep_years,
+        "erase_expired": settings.erase_expired or None,
+    }
     if len(settings.instance) > 1 and load_books(path).people_keys.startswith(SQLITE):
         problem = "several instances cannot share `people_keys` in SQLite (see books/books.toml)"
         context.file.report("instance[1]", problem)

@@ -33,6 +33,7 @@ from tallystick.services.iso.messages.customer_limits import (
     normalize_customer_limits,
 )
 from tallystick.services.reserve.config import ReserveSettings, iter_setting_errors
+from tallystick.services.runtime.books_config import KEEP_YEARS_MAX
 from tallystick.wallet.core.change_file import FILE_BYTES_MAX, read_toml
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.tabular.amount_parser import infer_decimal_separator, normalize_amount
@@ -167,6 +168,10 @@ class BankSettings:
     """The network's time zone, such as Europe/Berlin, in which value dates and statements' days
     begin. Defaults to the charter's, or else to UTC.
     """
+    keep_years: int | None = None
+    """The retention period after a person's last record. Defaults to 5; OFAC requires 10."""
+    erase_expired: bool = False
+    """Whether a nightly job erases the people whose retention period has ended."""
     four_eyes: bool = False
     """Whether only the gateway and the `payers` pay alone, a rule change needs a second person, and
     two reviewers sign whatever clears a hit or weakens screening. New files set it.
@@ -336,6 +341,8 @@ class SettingsFile:
             load_time_zone(settings.time_zone or "UTC")
         except ValueError as error:
             self.report("time_zone", f"is {settings.time_zone!r}, {error}")
+        if settings.keep_years is not None and not 1 <= settings.keep_years <= KEEP_YEARS_MAX:
+            self.report("keep_years", f"must be between 1 and {KEEP_YEARS_MAX}")
         for name in ("gateway", "gateway_listen", "fraud_listen"):
             with self.checking(name):
                 if (address := getattr(settings, name)) or name != "gateway_listen":

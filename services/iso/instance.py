@@ -40,6 +40,7 @@ from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.services.iso.reports.report_pages import ReportPages
 from tallystick.services.iso.status.comparison import get_id_status
 from tallystick.services.iso.store import message_store, store_ownership
+from tallystick.services.iso.store.compression_switch import CompressionSwitch
 from tallystick.services.iso.store.message_index import MessageIndexer
 from tallystick.services.iso.worker import GatewayWorker
 from tallystick.services.personal_data.vault import Vault, open_vault
@@ -70,6 +71,7 @@ class RunningGateway:
     pending: PendingWatch
     lost_messages: LostMessages
     indexer: MessageIndexer
+    compression: CompressionSwitch
     returns: OrderedReturns
     outbox: Outbox
     lease: Lease | None
@@ -85,7 +87,9 @@ class RunningGateway:
         components = self.worker, self.inbox, self.monitor, self.rules, self.pending, self.outbox
         work = asyncio.create_task(
             _run_together(
-                part.run() for part in (*components, self.witness, self.instant_inbox) if part
+                part.run()
+                for part in (*components, self.witness, self.compression, self.instant_inbox)
+                if part
             )
         )
         jobs = asyncio.create_task(

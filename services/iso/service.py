@@ -92,6 +92,7 @@ from tallystick.services.iso.reports.message_lookup import StoredMessages
 from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.services.iso.reports.outbox import NotificationOutbox
 from tallystick.services.iso.screening.screener import MessageScreening, start_screening
+from tallystick.services.iso.store.compression_switch import CompressionSwitch
 from tallystick.services.iso.store.limit_usage import store_limits
 from tallystick.services.iso.store.message_index import MessageIndexer
 from tallystick.services.iso.store.own_accounts import OwnAccounts
@@ -232,6 +233,7 @@ async def _assemble_gateway(
         PendingWatch(books, wallet.account, worker.wake, unix_ms, processor.refunds),
         await _start_message_search(config, reporter, vault, interbank),
         MessageIndexer(database, vault),
+        CompressionSwitch(books, vault),
         OrderedReturns(reporter, vault, intake, worker.wake, unix_ms),
         outbox,
         Lease(database, "iso") if _is_shared(database) else None,

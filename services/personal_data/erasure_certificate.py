@@ -48,9 +48,12 @@ class ErasureStatement:
 
 
 def sign_erasure_certificate(
-    erased: ErasureStatement, key_pem: bytes, certificate_pem: bytes
+    erased: ErasureStatement, key_pem: bytes, certificate_pem: bytes, notice: str = ""
 ) -> bytes:
-    """Sign an erasure statement and return the content of the certificate file."""
+    """Sign an erasure statement and return the content of the certificate file.
+
+    `notice` is outside the statement, in which earlier releases accept no further field.
+    """
     statement = asdict(erased)
     key: Any = load_pem_private_key(key_pem, None)
     match key:
@@ -69,6 +72,8 @@ def sign_erasure_certificate(
         "certificate": certificate_pem.decode("ascii"),
         "signature": b64encode(signature).decode("ascii"),
     }
+    if notice:
+        document["notice"] = notice
     return json.dumps(document, indent=2).encode() + b"\n"
 
 

@@ -17,6 +17,10 @@ _NONCE_BYTES: Final = 12
 _TOKEN_BYTES: Final = 16
 
 
+class CorruptIdentifier(OperationalError):
+    """An identifier is corrupt, or was encrypted for another store."""
+
+
 class IdentifierCipher:
     """Encrypts personal identifiers, such as names and IBANs, and computes keyed hashes for
     searching them. Its keys are derived from a secret in the main database.
@@ -46,6 +50,6 @@ class IdentifierCipher:
         try:
             return self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], None).decode()
         except (InvalidTag, ValueError):
-            raise OperationalError(
+            raise CorruptIdentifier(
                 "a row of the key database is corrupt; restore it with `tallystick books restore`"
             ) from None

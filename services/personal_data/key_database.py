@@ -11,20 +11,22 @@ import os
 import sqlite3
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
-from sqlalchemy import Connection, Engine, create_engine, insert, inspect, select, text
+from sqlalchemy import Connection, Engine, Table, create_engine, inspect, select, text
 from sqlalchemy.engine import URL
+from sqlalchemy.schema import CreateTable
 from sqlalchemy.util.concurrency import await_only, greenlet_spawn, in_greenlet
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.personal_data import postgres_scrub
+from tallystick.services.personal_data import postgres_scrub, sqlite_files
 from tallystick.services.personal_data.key_upgrade import ALL_TABLES, missing_database_message
-from tallystick.services.personal_data.person_keys import KEY_DATABASE_INFO, KEYS, PEOPLE
+from tallystick.services.personal_data.person_keys import KEY_DATABASE_INFO, KEYS, PEOPLE, SECRETS
 from tallystick.services.sql.batches import VALUES_PER_QUERY_MAX
+from tallystick.services.sql.bulk_insert import insert_rows
 from tallystick.services.sql.engines import create_postgres_engine, create_sqlite_engine
 from tallystick.services.sql.errors import (
     get_sqlstate,
@@ -78,6 +80,10 @@ class KeyDatabase(Protocol):
         """Remove the remains of deleted rows from the database's files, or raise
         `OperationalError`.
         """
+        ...
+
+    def scrub_secrets(self) -> None:
+        """Like `scrub`, but only for the search secrets, which takes no time."""
         ...
 
     def check_can_scrub(self) -> None:
@@ -178,6 +184,7 @@ class SqliteKeyDatabase:
                 raise OperationalError(f"{self.path}: {error.strerror}") from None
             with self._write_engine.begin() as connection:
                 KEYS.create_all(connection)
+                sqlite_files.create_change_log(connection)
 
     def read(self, work: Callable[[Connection], T]) -> T:
         return self._run_transaction(self._read_engine, work)
@@ -196,22 +203,18 @@ class SqliteKeyDatabase:
 
         `secure_delete` alone misses the stale copies that a page keeps of rows moved to another.
         """
-        journal = self.path.with_name(self.path.name + "-journal")
-        with (
-            _translate_errors(sqlite_error_message, self.where),
-            self._read_engine.connect() as connection,
-        ):
-            driver: Any = connection.connection.driver_connection
-            driver.execute("VACUUM")
-            driver.execute("BEGIN EXCLUSIVE")
-            try:
-                if journal.exists():
-                    with journal.open("r+b") as file:
-                        file.write(bytes(journal.stat().st_size))
-                        file.flush()
-                        os.fsync(file.fileno())
-            finally:
-                driver.execute("COMMIT")
+        self._change_files(sqlite_files.rewrite_database)
+
+    def scrub_secrets(self) -> None:
+        """Overwrite the journal. The secrets fit on one page, so `secure_delete` reaches them."""
+        self._change_files(sqlite_files.wipe_journal)
+
+    def _change_files(self, change: Callable[[Path, float], None]) -> None:
+        try:
+            with _translate_errors(sqlite_error_message, self.where):
+                change(self.path, BUSY_TIMEOUT_S)
+        except OSError as error:
+            raise OperationalError(f"{self.path}: {error.strerror}") from None
 
     def is_intact(self) -> bool:
         """Return whether the file passes SQLite's integrity check."""
@@ -227,12 +230,8 @@ class SqliteKeyDatabase:
         """Do nothing: a process that can write the file can also scrub it."""
 
     def copy_to(self, path: Path) -> None:
-        with (
-            _translate_errors(sqlite_error_message, self.where),
-            self._read_engine.connect() as connection,
-        ):
-            driver: Any = connection.connection.driver_connection
-            driver.execute("VACUUM INTO ?", [os.fspath(path)])
+        with _translate_errors(sqlite_error_message, self.where):
+            sqlite_files.copy_database(self.path, path, BUSY_TIMEOUT_S)
 
     def close(self) -> None:
         self._read_engine.dispose()
@@ -288,8 +287,13 @@ class PostgresKeyDatabase:
         """Purge deleted keys from disk by rewriting the tables, once no open transaction can still
         see the deleted rows.
         """
+        self._rewrite_tables(KEYS.sorted_tables)
+
+    def scrub_secrets(self) -> None:
+        self._rewrite_tables([SECRETS])
+
+    def _rewrite_tables(self, tables: Sequence[Table]) -> None:
         self.check_can_scrub()
-        tables = KEYS.sorted_tables
         timeout_ms = int(BUSY_TIMEOUT_S * 1000)
         self.run_transaction(
             lambda connection: postgres_scrub.rewrite_tables(connection, tables, timeout_ms),
@@ -321,10 +325,7 @@ class PostgresKeyDatabase:
                 with engine.begin() as target:
                     for table in ALL_TABLES:
                         if inspect(source).has_table(table.name):
-                            table.create(target)
-                            rows = source.execute(select(table)).mappings()
-                            for batch in rows.partitions(VALUES_PER_QUERY_MAX):
-                                target.execute(insert(table), [dict(row) for row in batch])
+                            _copy_table(source, target, table)
             finally:
                 engine.dispose()
 
@@ -372,6 +373,18 @@ class PostgresKeyDatabase:
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()
+
+
+def _copy_table(source: Connection, target: Connection, table: Table) -> None:
+    """Stream a table in key order and index it afterwards, which avoids random writes."""
+    target.execute(CreateTable(table))
+    query = select(table).order_by(*table.primary_key)
+    for rows in source.execute(
+        query.execution_options(yield_per=VALUES_PER_QUERY_MAX)
+    ).partitions():
+        insert_rows(target, table, list(map(tuple, rows)))
+    for index in table.indexes:
+        index.create(target)
 
 
 def read_store_secret(url: str, folder: Path) -> bytes | None:

@@ -5,12 +5,22 @@ force, and a key that the current database logs as erased is not written again.
 """
 
 import sqlite3
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-from sqlalchemy import Connection, StaticPool, Table, create_engine, delete, insert, select, update
+from sqlalchemy import (
+    Column,
+    Connection,
+    StaticPool,
+    Table,
+    create_engine,
+    delete,
+    insert,
+    select,
+    update,
+)
 
 from tallystick.common.errors import OperationalError
 from tallystick.services.personal_data import person_keys
@@ -27,28 +37,37 @@ from tallystick.services.personal_data.person_keys import (
     SECRETS,
     STORES,
 )
-from tallystick.services.sql.batches import batched
+from tallystick.services.sql.batches import VALUES_PER_QUERY_MAX, batched, find_present
 
 
 @contextmanager
-def open_key_backup(path: Path, secret: bytes) -> Iterator[Connection]:
-    """Load a key backup into memory and migrate that copy to the current format.
+def open_key_backup(path: Path, secret: bytes, *, is_intact: bool = False) -> Iterator[Connection]:
+    """Open a key backup for reading. One of an earlier format is migrated in memory.
+
+    `is_intact` skips the integrity check, for a file that has passed it with the same checksum.
 
     Raises:
         OperationalError: The file is corrupt or belongs to another store.
     """
-    with closing(sqlite3.connect(":memory:", check_same_thread=False)) as memory_db:
+    with ExitStack() as stack:
+
+        def connect(uri: str) -> sqlite3.Connection:
+            driver = sqlite3.connect(uri, uri=True, check_same_thread=False)
+            return stack.enter_context(closing(driver))
+
+        integrity = "ok"
         try:
-            uri = f"{path.resolve().as_uri()}?immutable=1"
-            with closing(sqlite3.connect(uri, uri=True)) as file_db:
-                file_db.backup(memory_db)
-            (integrity,) = memory_db.execute("PRAGMA integrity_check(1)").fetchone()
-            memory_db.execute("SELECT format FROM key_database")
+            source = file = connect(f"{path.resolve().as_uri()}?immutable=1")
+            if not is_intact:
+                (integrity,) = file.execute("PRAGMA integrity_check(1)").fetchone()
+            if file.execute("SELECT 1 FROM key_database WHERE format < ?", [FORMAT]).fetchall():
+                source = connect(":memory:")
+                file.backup(source)
         except sqlite3.Error as error:
             integrity = str(error)
         if integrity != "ok":
             raise OperationalError(f"{path} is not an intact backup of a key database: {integrity}")
-        engine = create_engine("sqlite://", creator=lambda: memory_db, poolclass=StaticPool)
+        engine = create_engine("sqlite://", creator=lambda: source, poolclass=StaticPool)
         with engine.connect() as connection:
             KEYS.create_all(connection)
             pair_with_store(connection, secret, str(path))
@@ -61,6 +80,8 @@ def merge_backup(key_database: KeyDatabase, backup: Connection) -> None:
     """
 
     def merge_tables(target: Connection) -> None:
+        if target.dialect.name == "postgresql":  # or it plans for tables that are still empty
+            target.exec_driver_sql("SET LOCAL enable_seqscan = off")
         current = target.execute(select(KEY_DATABASE_INFO)).one_or_none()
         if current is None:
             initialize(target)
@@ -70,7 +91,8 @@ def merge_backup(key_database: KeyDatabase, backup: Connection) -> None:
             pair_with_store(target, None, key_database.where)
         stores = [row | {"secret": None} for row in _fetch_rows(backup, STORES)]
         _insert_missing(target, STORES, stores)
-        _insert_missing(target, ERASURES, _fetch_rows(backup, ERASURES))
+        for ids in _iter_missing_ids(target, backup, ERASURES.c.person):
+            _insert_missing(target, ERASURES, _find_rows(backup, ERASURES.c.person, ids))
         _merge_people(target, backup)
 
     key_database.create_tables()
@@ -78,14 +100,26 @@ def merge_backup(key_database: KeyDatabase, backup: Connection) -> None:
 
 
 def _merge_people(target: Connection, backup: Connection) -> None:
-    erased_ids = set(target.scalars(select(ERASURES.c.person)))
     # An outdated key database may still have the identifiers of erased ids. They must not displace
     # those of a customer who has returned. The erasure log has what `repair` needs of them.
+    outdated_ids = select(ERASURES.c.person).join(PEOPLE, PEOPLE.c.id == ERASURES.c.person)
     for table in (MARKS, NAMES):
-        target.execute(delete(table).where(table.c.person.in_(select(ERASURES.c.person))))
-    existing_ids = set(target.scalars(select(PEOPLE.c.id)))
+        target.execute(delete(table).where(table.c.person.in_(outdated_ids)))
+    for ids in _iter_missing_ids(target, backup, PEOPLE.c.id):
+        group_ids = {row["one"] for row in _find_rows(backup, PEOPLE.c.id, ids)}
+        _merge_groups(target, backup, _find_rows(backup, PEOPLE.c.one, group_ids))
+    for ids in _iter_missing_ids(target, backup, HOLDS.c.person):
+        held_ids = ids - find_present(target, ERASURES.c.person, ids)
+        _insert_missing(target, HOLDS, _find_rows(backup, HOLDS.c.person, held_ids))
+
+
+def _merge_groups(target: Connection, backup: Connection, people: list[dict[str, Any]]) -> None:
+    """Add the missing ids of these complete groups, with their identifiers and names."""
+    all_ids = [row["id"] for row in people]
+    erased_ids = find_present(target, ERASURES.c.person, all_ids)
+    existing_ids = find_present(target, PEOPLE.c.id, all_ids)
     groups: dict[bytes, list[dict[str, Any]]] = {}
-    for row in _fetch_rows(backup, PEOPLE):
+    for row in people:
         if row["id"] not in erased_ids:
             groups.setdefault(row["one"], []).append(row)
     added_rows = []
@@ -99,18 +133,32 @@ def _merge_people(target: Connection, backup: Connection) -> None:
         added_rows += [row | {"one": group} for row in new_rows]
     _insert_missing(target, PEOPLE, added_rows)
     ids_added = {row["id"] for row in added_rows}
-    marks = [row for row in _fetch_rows(backup, MARKS) if row["person"] in ids_added]
+    marks = _find_rows(backup, MARKS.c.person, ids_added)
     for row in _insert_missing(target, MARKS, marks):
         # The identifier got a second key while the first was lost. Both belong to the same person.
         other_id = target.scalar(select(MARKS.c.person).where(MARKS.c.token == row["token"]))
         group = target.scalar(select(PEOPLE.c.one).where(PEOPLE.c.id == other_id))
         is_joining = PEOPLE.c.id.in_(person_keys.fetch_person_ids(target, row["person"]))
         target.execute(update(PEOPLE).where(is_joining).values(one=group))
-    names = [row for row in _fetch_rows(backup, NAMES) if row["person"] in ids_added]
-    for batch in batched(names):
-        target.execute(insert(NAMES), batch)
-    holds = [row for row in _fetch_rows(backup, HOLDS) if row["person"] not in erased_ids]
-    _insert_missing(target, HOLDS, holds)
+    if names := _find_rows(backup, NAMES.c.person, ids_added):
+        target.execute(insert(NAMES), names)
+
+
+def _iter_missing_ids(
+    target: Connection, backup: Connection, key: Column[bytes]
+) -> Iterator[set[bytes]]:
+    """Yield, in batches, the primary keys that only the backup has."""
+    query, last = select(key).order_by(key).limit(VALUES_PER_QUERY_MAX), b""
+    while ids := backup.scalars(query.where(key > last)).all():
+        yield set(ids) - find_present(target, key, ids)
+        last = ids[-1]
+
+
+def _find_rows(
+    connection: Connection, column: Column[bytes], values: Iterable[bytes]
+) -> list[dict[str, Any]]:
+    queries = (select(column.table).where(column.in_(batch)) for batch in batched(values))
+    return [dict(row) for query in queries for row in connection.execute(query).mappings()]
 
 
 def _fetch_rows(connection: Connection, table: Table) -> list[dict[str, Any]]:

@@ -1,12 +1,12 @@
 """Finds people by any spelling of a name that they have ever had, and indexes older names."""
 
+import asyncio
 from collections import defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
-from functools import partial
 from typing import Any, Final
 
-from sqlalchemy import Connection, Row, Table, select
+from sqlalchemy import Connection, Row, Table, insert, select
 
 from tallystick.common.errors import OperationalError
 from tallystick.services.personal_data import person_keys
@@ -69,18 +69,28 @@ def has_unindexed_names(vault: Vault) -> bool:
     return vault.keys.read(check_sample)
 
 
-def index_names(vault: Vault) -> None:
-    """Index all spellings of the names that an earlier release has stored."""
-    cipher, last_id = vault.cipher_for_identifiers, b""
-    while last_id := vault.keys.write(partial(_index_batch, cipher, last_id)):
+async def index_names(vault: Vault) -> None:
+    """Index all spellings of the names that an earlier release has stored, in batches."""
+    last_id = b""
+    while last_id := await asyncio.to_thread(_index_batch, vault, last_id):
         pass
 
 
-def _index_batch(cipher: IdentifierCipher, last_id: bytes, keys: Connection) -> bytes:
+def _index_batch(vault: Vault, last_id: bytes) -> bytes:
+    cipher = vault.cipher_for_identifiers
     query = select(NAMES.c.person).where(NAMES.c.person > last_id).order_by(NAMES.c.person)
-    people: set[bytes] = set(keys.scalars(query.limit(BATCH_ROWS)))
-    rows = keys.execute(select(NAMES).where(NAMES.c.person.in_(people)))
-    person_keys.add_names(keys, cipher, _decrypt_names(cipher, rows))
+    people: set[bytes] = vault.keys.read(lambda keys: set(keys.scalars(query.limit(BATCH_ROWS))))
+
+    def list_missing_rows(keys: Connection) -> list[dict[str, Any]]:
+        rows = keys.execute(select(NAMES).where(NAMES.c.person.in_(people)))
+        return person_keys.list_missing_name_rows(keys, cipher, _decrypt_names(cipher, rows))
+
+    def add_missing_rows(keys: Connection) -> None:
+        if rows := list_missing_rows(keys):
+            keys.execute(insert(NAMES), rows)
+
+    if vault.keys.read(list_missing_rows):
+        vault.keys.write(add_missing_rows)
     return max(people, default=b"")
 
 

@@ -10,7 +10,8 @@ and uniqueness in `payee_conflicts`.
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import astuple, dataclass
+from dataclasses import dataclass, fields
+from operator import attrgetter
 from os import urandom
 from typing import Any, Final
 
@@ -67,8 +68,8 @@ LISTED_MAX: Final = 200
 ENTRIES_PER_ACCOUNT_MAX: Final = 20
 """A ledger account with more entries is treated as pooled, and only a sample is decrypted."""
 _SAMPLE_ENTRIES: Final = 3
-_SEALED_FIELDS: Final = 8
-"""The number of `Payee`'s fields in the column `sealed`. The others are in `holder`."""
+_get_sealed_fields: Final = attrgetter(*(field.name for field in fields(Payee)[:8]))
+"""Returns `Payee`'s fields in the column `sealed`. The others are in `holder`."""
 
 PAYEES: Final = Table(
     "payees",
@@ -484,7 +485,7 @@ def reassign_entry(connection: Connection, vault: Vault, entry: Entry, person: P
 
 def _encode_payee(payee: Payee) -> bytes:
     """Return the plaintext of an entry: the payee's fields in order, as a MessagePack array."""
-    return msgspec.msgpack.encode(astuple(payee)[:_SEALED_FIELDS])
+    return msgspec.msgpack.encode(_get_sealed_fields(payee))
 
 
 def _decode_payee(data: bytes, holder: bytes | None) -> Payee:

@@ -100,8 +100,10 @@ def _recompute_search_tokens(
         return None
     owners = {row.id: row.owner for row in rows}
     connection.execute(delete(PAYEE_MARKS).where(PAYEE_MARKS.c.payee.in_(list(owners))))
-    for entry in fetch_entries(connection, vault, list(owners)):
-        index_payees(connection, vault, owners[entry.id], [(entry.id, entry.payee)])
+    entries = fetch_entries(connection, vault, list(owners))
+    for bank in {owners[entry.id] for entry in entries}:
+        payees = [(entry.id, entry.payee) for entry in entries if owners[entry.id] == bank]
+        index_payees(connection, vault, bank, payees)
     return (rows[-1].id,)
 
 

@@ -105,7 +105,8 @@ def find_linked_records(
 ) -> list[bytes]:
     """Return the keys of the records of this kind that are linked to any of `people`."""
     query = select(LINKS.c.record).where(LINKS.c.kind == kind, LINKS.c.person.in_(people))
-    return list(connection.execute(query.distinct()).scalars())
+    # With DISTINCT, SQLite would read all links of the kind in the order of their records.
+    return sorted(set(connection.scalars(query)))
 
 
 def relink_record(
@@ -149,8 +150,3 @@ def record_erasure_and_unlink(connection: Connection, people: Iterable[PersonId]
         connection.execute(delete(LINKS).where(LINKS.c.person.in_(batch)))
         connection.execute(delete(ERASED).where(ERASED.c.person.in_(batch)))
         connection.execute(insert(ERASED), [{"person": person} for person in batch])
-
-
-def fetch_erased_ids(connection: Connection) -> set[PersonId]:
-    """Return the ids of the people whose records were erased from this database."""
-    return set(connection.scalars(select(ERASED.c.person)))

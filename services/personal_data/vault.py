@@ -23,10 +23,10 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
-from sqlalchemy import Connection, delete, func, insert, select, update
+from sqlalchemy import Connection, delete, select, update
 
 from tallystick.common.errors import OperationalError, invariant
-from tallystick.services.personal_data import account_links
+from tallystick.services.personal_data import account_links, compression
 from tallystick.services.personal_data import person_keys as persons
 from tallystick.services.personal_data.identifier_cipher import IdentifierCipher
 from tallystick.services.personal_data.identifiers import (
@@ -64,7 +64,9 @@ KEY_CACHE_MAX: Final = 5_000
 """Maximum number of cached keys, not counting those needed by the current call."""
 TOKEN_BYTES: Final = 16
 _FORMAT_BYTE: Final = b"\x01"
-"""The format byte at the start of every ciphertext."""
+"""The first byte of a ciphertext."""
+_COMPRESSED_BYTE: Final = b"\x02"
+"""The same if the plaintext is compressed. It is also part of the associated data."""
 _NONCE_BYTES: Final = 12
 _HEADER_BYTES: Final = len(_FORMAT_BYTE) + _NONCE_BYTES
 _HKDF_INFO: Final = b"tallystick/people/1"
@@ -116,6 +118,8 @@ class Vault:
         is called.
         """
         self.keys = keys
+        self.should_compress = False
+        """Whether new records are compressed, which release 0.5.0 cannot read."""
         self._clock_s = clock_s
         self._read_secret = read_secret
         self._mark_cipher: IdentifierCipher | None = None
@@ -351,12 +355,11 @@ class Vault:
         self.clear_cache()
         return destroyed
 
-    def read_erasure_log(self) -> dict[PersonId, tuple[str, ...]]:
-        """Return the erasure log, which maps the id of each erased person to their ledger
-        accounts.
-        """
+    def read_erasure_log(self, ids: Collection[PersonId]) -> dict[PersonId, tuple[str, ...]]:
+        """Return the logged ledger accounts and records of one batch of erased ids."""
         cipher = self.cipher_for_identifiers
-        query = select(ERASURES).where(ERASURES.c.fingerprint == cipher.fingerprint)
+        query = select(ERASURES).where(ERASURES.c.person.in_(ids))
+        query = query.filter_by(fingerprint=cipher.fingerprint)
         rows = self.keys.read(lambda connection: connection.execute(query).all())
         return {row.person: tuple(cipher.decrypt(row.sealed).split()) for row in rows}
 
@@ -394,8 +397,7 @@ class Vault:
                     "cannot encrypt the record: the personal data of someone named in it has just "
                     "been erased"
                 )
-            nonce = urandom(_NONCE_BYTES)
-            sealed.append(_FORMAT_BYTE + nonce + cipher.encrypt(nonce, data, purpose.encode()))
+            sealed.append(_encrypt_record(cipher, data, purpose, self.should_compress))
         return sealed
 
     def open(self, people: Sequence[PersonId], sealed: bytes, purpose: str) -> bytes | None:
@@ -435,40 +437,17 @@ class Vault:
         Store the first token with a row, and search for all of them: during a rotation, some rows
         still have an older one.
         """
+        return _compute_tokens(self.get_search_secrets(), text, purpose)
+
+    def get_search_secrets(self) -> tuple[bytes, ...]:
+        """Return the secrets of the search tokens, newest first."""
         cache = self._get_cache()
         if not cache.secrets:
             query = select(SECRETS.c.secret).order_by(SECRETS.c.number.desc())
             cache.secrets = self.keys.read(
                 lambda connection: tuple(connection.execute(query).scalars())
             )
-        data = purpose.encode() + b"\0" + text.encode()
-        return tuple(
-            blake2b(data, digest_size=TOKEN_BYTES, key=secret).digest() for secret in cache.secrets
-        )
-
-    def add_search_secret(self) -> None:
-        """Add a new secret for the keyed hashes that make encrypted data searchable.
-
-        Earlier secrets remain until `drop_old_search_secrets` is called.
-        """
-
-        def insert_secret(connection: Connection) -> None:
-            last_number = connection.execute(select(func.max(SECRETS.c.number))).scalar_one()
-            row = {"number": last_number + 1, "secret": urandom(KEY_BYTES)}
-            connection.execute(insert(SECRETS), row)
-
-        self.keys.write(insert_secret)
-        self.clear_cache()
-
-    def drop_old_search_secrets(self) -> None:
-        """Delete all but the newest search secret. Rows with older tokens can no longer be
-        found.
-        """
-        newest = select(func.max(SECRETS.c.number)).scalar_subquery()
-        self.keys.write(
-            lambda connection: connection.execute(delete(SECRETS).where(SECRETS.c.number < newest))
-        )
-        self.clear_cache()
+        return cache.secrets
 
     def clear_cache(self) -> None:
         """Clear the key cache. This also happens automatically `KEY_CACHE_S` after it was
@@ -526,6 +505,12 @@ class Vault:
         return [_derive_cipher(cache, keys, group) for group in groups]
 
 
+def _compute_tokens(secrets: Sequence[bytes], text: str, purpose: str) -> tuple[bytes, ...]:
+    """Return a text's search token under each secret."""
+    data = purpose.encode() + b"\0" + text.encode()
+    return tuple(blake2b(data, digest_size=TOKEN_BYTES, key=secret).digest() for secret in secrets)
+
+
 def _derive_cipher(
     cache: _KeyCache, keys: Mapping[bytes, bytes], group: tuple[PersonId, ...]
 ) -> AESGCMSIV | None:
@@ -540,12 +525,24 @@ def _derive_cipher(
     return cipher
 
 
+def _encrypt_record(cipher: AESGCMSIV, data: bytes, purpose: str, should_compress: bool) -> bytes:
+    nonce, context = urandom(_NONCE_BYTES), purpose.encode()
+    if should_compress and len(data) >= compression.COMPRESSED_BYTES_MIN:
+        packed = compression.compress(data)
+        return _COMPRESSED_BYTE + nonce + cipher.encrypt(nonce, packed, _COMPRESSED_BYTE + context)
+    return _FORMAT_BYTE + nonce + cipher.encrypt(nonce, data, context)
+
+
 def _decrypt_record(cipher: AESGCMSIV, sealed: bytes, purpose: str) -> bytes:
+    nonce, ciphertext, context = sealed[1:_HEADER_BYTES], sealed[_HEADER_BYTES:], purpose.encode()
     try:
-        if sealed[0] != _FORMAT_BYTE[0]:
+        if sealed[:1] == _COMPRESSED_BYTE:
+            packed = cipher.decrypt(nonce, ciphertext, _COMPRESSED_BYTE + context)
+            return compression.decompress(packed)
+        if sealed[:1] != _FORMAT_BYTE:
             raise InvalidTag
-        return cipher.decrypt(sealed[1:_HEADER_BYTES], sealed[_HEADER_BYTES:], purpose.encode())
-    except (InvalidTag, ValueError, IndexError):
+        return cipher.decrypt(nonce, ciphertext, context)
+    except (InvalidTag, ValueError):
         raise CorruptRecord(
             f"cannot decrypt a record ({purpose}): it is corrupt or was copied from another row"
         ) from None

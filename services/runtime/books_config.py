@@ -122,6 +122,8 @@ class BooksConfig:
     """Whether the services migrate the database when they start. If false, they refuse to start
     until `tallystick books migrate` has run.
     """
+    erase_expired: bool = False
+    """Whether the nightly job erases the people whose retention period has ended."""
 
 
 def load_config(path: Path) -> BooksConfig:
@@ -161,6 +163,8 @@ def _find_config_errors(config: BooksConfig) -> list[str]:
         value = getattr(config, name)
         if not lowest <= value <= highest:
             errors.append(f"{name} must be between {lowest} and {highest}, not {value}")
+    if config.erase_expired and not config.keep_years:
+        errors.append("erase_expired requires a keep_years of at least 1")
     if config.source == "feed" and len(config.banks) != 1:
         errors.append('source = "feed" requires exactly one bank in banks')
     for name in ("cache", "limits_store"):

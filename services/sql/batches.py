@@ -2,7 +2,9 @@
 
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
+
+from sqlalchemy import ColumnElement, Connection, bindparam, select
 
 T = TypeVar("T")
 
@@ -15,3 +17,19 @@ def batched(values: Iterable[T]) -> Iterator[list[T]]:
     iterator = iter(values)
     while batch := list(islice(iterator, VALUES_PER_QUERY_MAX)):
         yield batch
+
+
+def find_present(
+    connection: Connection,
+    column: ColumnElement[Any],
+    values: Iterable[T],
+    *conditions: ColumnElement[bool],
+) -> set[T]:
+    """Return the values that an indexed column has in a row that meets the conditions."""
+    is_listed = column.in_(bindparam("values", expanding=True))
+    query = select(column).where(is_listed, *conditions).distinct()
+    return {
+        value
+        for batch in batched(values)
+        for value in connection.scalars(query, {"values": batch}).all()
+    }

@@ -13,6 +13,8 @@ from itertools import islice
 from types import MappingProxyType
 from typing import Final
 
+from msgspec import msgpack
+
 from tallystick.network.party_details import DETAIL_PARSERS, HOLDER_PARSERS, ORGANIZATION
 from tallystick.network.wire.errors import Refused
 from tallystick.wallet.core.payment_columns import TITLE_ROWS_MAX, LineError
@@ -25,6 +27,8 @@ PAYEES_MAX: Final = 10_000
 """Maximum number of payees that the books service imports atomically."""
 FILE_ROWS_MAX: Final = 1_000_000
 """Maximum number of payees in a file that is imported in batches."""
+FILE_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Enough for `FILE_ROWS_MAX` rows with every column."""
 BATCH_ROWS: Final = 1_000
 """Number of payees in such a batch. On SQLite, payments wait while one is written."""
 FIELDS: Final = ("name", "account", "iban", "bic", "number")
@@ -54,13 +58,24 @@ _ACCOUNT: Final = re.compile(r"[0-9a-fA-F]{40}")
 _ENCODING_HINT: Final = "specify the file's encoding (--encoding), or save it as UTF-8"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, init=False)
 class PayeeLine:
+    """One row. It is kept packed, because a million dictionaries would take a gigabyte."""
+
     line: int
-    texts: Mapping[str, str]
-    """The text of each of `FIELDS`, or an empty string if the row has none, each valid detail
-    (`party_details`), and the holder's fields for which the file has columns.
-    """
+    _packed: bytes
+
+    def __init__(self, line: int, texts: Mapping[str, str]) -> None:
+        self.line = line
+        self._packed = msgpack.encode([texts.get(name) for name in _HEADER_SYNONYMS])
+
+    @property
+    def texts(self) -> Mapping[str, str]:
+        """The text of each of `FIELDS`, or an empty string if the row has none, each valid detail
+        (`party_details`), and the holder's fields for which the file has columns.
+        """
+        pairs = zip(_HEADER_SYNONYMS, msgpack.decode(self._packed), strict=True)
+        return {name: text for name, text in pairs if text is not None}
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +105,7 @@ def parse_payees(content: bytes, encoding: str = "", rows_max: int = PAYEES_MAX)
     Windows-1252 with a warning, and a name that is implausible in that encoding is an error.
     """
     try:
-        tables = read_tables(content, encoding)
+        tables = read_tables(content, encoding, FILE_BYTES_MAX)
         candidates = [(table, header) for table in tables if (header := _find_header(table))]
     except Refused as error:
         return _build_file_error_result(error.detail)
@@ -117,8 +132,9 @@ def split_into_batches(lines: Sequence[PayeeLine]) -> list[list[PayeeLine]]:
         return [list(lines)]
     groups: dict[str, list[PayeeLine]] = defaultdict(list)
     for line in lines:
-        fallback = "account" if line.texts.get("customer_number") else "name"
-        key = line.texts["iban"] or line.texts["number"] or line.texts[fallback]
+        texts = line.texts
+        fallback = "account" if texts.get("customer_number") else "name"
+        key = texts["iban"] or texts["number"] or texts[fallback]
         groups[re.sub(r"^IBAN|\W", "", key.upper())].append(line)
     batches: list[list[PayeeLine]] = [[]]
     for group in groups.values():

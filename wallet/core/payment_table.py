@@ -56,15 +56,18 @@ def _select_best_header(candidates: Sequence[tuple[Table, Header]]) -> tuple[Tab
     return max(candidates, key=lambda candidate: len(candidate[1].positions))
 
 
-def read_tables(content: bytes, encoding: str = "") -> Sequence[Table]:
+def read_tables(
+    content: bytes, encoding: str = "", bytes_max: int | None = None
+) -> Sequence[Table]:
     """Return every visible sheet of a workbook, or one table per candidate separator of a text
     file.
 
     `encoding` applies to text files that are not Unicode. Raises `Refused` if the file is too large
     or unreadable.
     """
-    if len(content) > FILE_BYTES_MAX:
-        raise bad_field_error(f"the file is larger than {FILE_BYTES_MAX} bytes: split it")
+    bytes_max = bytes_max or FILE_BYTES_MAX
+    if len(content) > bytes_max:
+        raise bad_field_error(f"the file is larger than {bytes_max} bytes: split it")
     if content.startswith(OLE_SIGNATURE):
         raise bad_field_error(
             "the workbook is in the old .xls format or is password-protected: save it as "

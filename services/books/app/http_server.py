@@ -33,6 +33,7 @@ from tallystick.services.books.api import bounds
 from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies, build_viewer
 from tallystick.services.books.app.api import build_middleware_dependencies, make_books_app
+from tallystick.services.books.app.nightly_job import run_scheduler
 from tallystick.services.books.app.pages import register_pages
 from tallystick.services.books.app.routes import ROUTES
 from tallystick.services.books.app.web3_route import ETHEREUM
@@ -155,7 +156,7 @@ async def build_books_server(
         webhooks=config.webhooks,
     )
     app = make_books_app(deps, middleware_parts, (*ROUTES, ETHEREUM))
-    app.cleanup_ctx.append(partial(_run_compliance_jobs, witness))
+    app.cleanup_ctx.append(partial(_run_compliance_jobs, witness, config_path))
     install_expiry_monitor(app, registry, lambda: iter_books_expiries(config))
 
     sign_in = TokenSignIn(credentials.tokens, build_viewer, unix_ms)
@@ -184,11 +185,14 @@ async def _prepare_storage(
 
 
 async def _run_compliance_jobs(
-    witness: RestoreWitness, app: web.Application
+    witness: RestoreWitness, config_path: Path, app: web.Application
 ) -> AsyncIterator[None]:
     filing = start_background_task(run_alert_filing_loop(app[BOOKS].books), "case filing")
     detection = start_background_task(witness.run(), "restore detection")
+    scheduler = run_scheduler(app[BOOKS].books, config_path, app[BOOKS].zone)
+    maintenance = start_background_task(scheduler, "personal data")
     yield
+    await cancel_and_wait(maintenance)
     await cancel_and_wait(filing)
     await cancel_and_wait(detection)
 

@@ -33,6 +33,7 @@ from tallystick.services.database.tables.permanent import GENERATIONS, PERMANENT
 from tallystick.services.personal_data.key_database import PostgresKeyDatabase, read_store_secret
 from tallystick.services.personal_data.key_upgrade import is_paired_with
 from tallystick.services.personal_data.person_keys import KEYS
+from tallystick.services.personal_data.sqlite_files import CHANGE_LOG
 from tallystick.services.personal_data.tables import KEYS_OF
 from tallystick.services.sql.leases import LEASES
 from tallystick.services.sql.table_copy import (
@@ -77,7 +78,7 @@ def move_to_postgres(file: Path, url: str, keys_file: Path | None, keys_url: str
                 f"{file} has moved to another database; pass the same URLs again"
             )
     if keys_file is not None:
-        for suffix in ("-journal", ""):
+        for suffix in ("-journal", "-draft", ""):
             Path(f"{keys_file}{suffix}").unlink(missing_ok=True)
     return row_count
 
@@ -139,7 +140,8 @@ def _copy_database(
         target.exec_driver_sql(f"SET LOCAL {limit} = 0")
     if create_tables is not None:
         create_tables(target)
-    tables = match_tables(source, target, skipped=[LEASES.name])  # their holders have stopped
+    # Leases and logged changes matter only to running processes.
+    tables = match_tables(source, target, skipped=[LEASES.name, CHANGE_LOG])
     for table in tables if create_tables else ():
         copy_table(source, target, table)
     return sum(verify_table(source, target, table) for table in tables)

@@ -4,7 +4,7 @@ after the backup is erased again.
 1. Verify the backup, and check that no service is running.
 2. Merge the backup's keys into the key database, and log every known erasure there.
 3. Replace the books database (the store), keeping newer lists and hits (`screening_state`).
-4. Repair: carry out the logged erasures in the restored store, and rebuild its search tokens.
+4. Repair: carry out the logged erasures in the restored store, and rebuild stale search tokens.
 
 Each step can be repeated. After a crash before the end of step 4, the books service refuses to
 start or raises an alert, and running the restore again completes it.
@@ -14,6 +14,7 @@ import asyncio
 from collections.abc import Collection, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from sqlalchemy import Connection, inspect, select
@@ -43,8 +44,9 @@ from tallystick.services.personal_data.key_database import KeyDatabase, SqliteKe
 from tallystick.services.personal_data.key_merge import merge_backup, open_key_backup
 from tallystick.services.personal_data.key_upgrade import is_paired_with
 from tallystick.services.personal_data.record_kinds import RecordKind
-from tallystick.services.personal_data.tables import ERASED, LINKS, fetch_erased_ids
+from tallystick.services.personal_data.tables import ERASED, LINKS
 from tallystick.services.personal_data.vault import PersonId, Vault
+from tallystick.services.sql.batches import VALUES_PER_QUERY_MAX
 from tallystick.services.sql.connections import open_database
 
 
@@ -97,7 +99,7 @@ async def restore(
             kept_screening = await books.database.write_durably(
                 merge_screening_state, vault, current_screening
             )
-        repair_result = await key_reconciliation.repair(books, kinds, wait_s=0)
+        repair_result = await key_reconciliation.repair(books, kinds, is_restore=True)
         return RestoreResult(repair_result, previous_store, had_erasure_log, kept_screening)
     finally:
         await books.database.close()
@@ -137,7 +139,8 @@ def _restore_files(
         if has_keys:
             _require_intact_key_database(vault.keys)
         is_paired = has_keys and vault.keys.read(lambda keys: is_paired_with(keys, secret))
-        logged_erasures = _read_current_erasures(store, secret, source)
+        is_same_store = _check_current_store(store, secret, source)
+        has_store_log = False
         if secret is not None:
             if key_backup is not None:
                 _merge_keys(vault, key_backup, has_keys)
@@ -148,9 +151,11 @@ def _restore_files(
                     "found. Pass that key backup, or any later one, with --keys"
                 )
             vault.initialize(secret)
-            key_reconciliation.log_erasures(vault, [*(logged_erasures or ()), *source.erased])
+            key_reconciliation.log_erasures(vault, list(source.erased))
+            if is_same_store:
+                has_store_log = bool(store.try_read(partial(_copy_erasure_log, vault)))
         previous_store = None if source.keys_only else store.replace(store_file)
-        had_erasure_log = is_paired or logged_erasures is not None
+        had_erasure_log = is_paired or has_store_log
         return previous_store, had_erasure_log
 
 
@@ -168,15 +173,13 @@ def find_keys_file(manifest: Manifest, source: RestoreSource) -> Path | None:
     return path
 
 
-def _read_current_erasures(
-    store: BackupStore, secret: bytes | None, source: RestoreSource
-) -> set[PersonId] | None:
-    """Return the ids of the people whose data was erased from the database that is about to be
-    replaced. Return None if that database is lost.
+def _check_current_store(store: BackupStore, secret: bytes | None, source: RestoreSource) -> bool:
+    """Return whether the backup was made from the database that is about to be replaced. Raise
+    `OperationalError` if another one must not be replaced.
     """
     _, current_secret = store.try_read(read_database_identity) or (None, None)
     if current_secret is not None and current_secret == secret:
-        return store.try_read(_read_erasure_log)
+        return True
     if source.keys_only:
         raise OperationalError(
             "--keys-only requires the books database that the backup was made from, but the "
@@ -188,11 +191,16 @@ def _read_current_erasures(
             "restoring would overwrite its records. Check --config, or move that database "
             "away first"
         )
-    return None
+    return False
 
 
-def _read_erasure_log(connection: Connection) -> set[PersonId]:
-    return fetch_erased_ids(connection) if inspect(connection).has_table(ERASED.name) else set()
+def _copy_erasure_log(vault: Vault, connection: Connection) -> bool:
+    """Log the store's erasures in the key database, and return True."""
+    if inspect(connection).has_table(ERASED.name):
+        query = select(ERASED.c.person).execution_options(yield_per=VALUES_PER_QUERY_MAX)
+        for ids in connection.scalars(query).partitions():
+            key_reconciliation.log_erasures(vault, ids)
+    return True
 
 
 def _has_personal_records(connection: Connection) -> bool:

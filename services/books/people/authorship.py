@@ -24,6 +24,7 @@ from tallystick.services.personal_data.authors import (
     pseudonymize_subject,
 )
 from tallystick.services.personal_data.identifiers import USER
+from tallystick.services.personal_data.job_state import JobState
 from tallystick.services.personal_data.payee_directory import PAYEES
 from tallystick.services.personal_data.person_keys import ID_BYTES
 from tallystick.services.personal_data.postgres_scrub import drop_statistics
@@ -38,10 +39,14 @@ _AUTHOR_COLUMNS: Final[tuple[tuple[Column[Any], Column[Any], str], ...]] = (
     (VERDICT_HISTORY.c.author, VERDICT_HISTORY.c.said_ms, "recorded a verdict"),
 )
 """Each column that holds an author, with the time and the description of the action."""
+PSEUDONYMIZED: Final = JobState("authors pseudonymized", bool)
 
 
 def pseudonymize_plaintext_authors(connection: Connection, vault: Vault) -> None:
-    """Replace author names that earlier releases stored in plaintext with pseudonyms."""
+    """Replace author names that earlier releases stored in plaintext with pseudonyms, once."""
+    if PSEUDONYMIZED.read(connection):
+        return
+    PSEUDONYMIZED.write(connection, True)
     for column, _, _ in _AUTHOR_COLUMNS:
         authors = connection.scalars(select(column).where(column != ERASED_AUTHOR).distinct())
         plaintext_authors = [author for author in authors if not is_pseudonym(author)]
@@ -71,7 +76,7 @@ def _iter_authored_notes(
     connection: Connection, vault: Vault, subject: DataSubject
 ) -> Iterator[Row[Any]]:
     pseudonyms = tuple(map(format_pseudonym, subject.ids))
-    for rows in batched(connection.execute(select(NOTES)).all()):
+    for rows in batched(connection.execute(select(NOTES))):
         yield from (
             row
             for row, note in notes.decrypt_note_rows(vault, rows)

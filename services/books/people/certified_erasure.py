@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import UTC, date, datetime
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.common.clock import unix_ms
@@ -14,6 +14,7 @@ from tallystick.network.wire.genesis import genesis_hash
 from tallystick.services.books.people import erasure
 from tallystick.services.books.people.erasure import SubjectData
 from tallystick.services.books.people.person_scope import ALL_NAMES, NameChoice
+from tallystick.services.books.people.purge import PURGE_DELAY_DAYS
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.store.access_log import (
     OPERATOR_AUTHOR,
@@ -29,6 +30,11 @@ from tallystick.services.personal_data.identifiers import NAME, fold_text
 from tallystick.services.personal_data.record_kinds import RecordKind
 from tallystick.services.personal_data.vault import PersonId
 from tallystick.services.runtime.books_config import BooksConfig
+
+PURGE_NOTICE: Final = (
+    "traces in the key database's files, and search tokens in earlier backups, remain until the "
+    f"next purge, which is due within {PURGE_DELAY_DAYS} days"
+)
 
 
 class ErasureForbidden(OperationalError):
@@ -99,7 +105,7 @@ async def erase_and_certify(
     certificate = replace(
         certificate, erased_at=erased_at, keys=key_count, records=deleted_records, key_ids=key_ids
     )
-    content = sign_erasure_certificate(certificate, *signing_credentials)
+    content = sign_erasure_certificate(certificate, *signing_credentials, PURGE_NOTICE)
     namesakes = _find_namesakes(books, data.subject.identifiers)
     write_output(file, content, replace=False)
     if scrub_error is not None:

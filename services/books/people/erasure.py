@@ -1,7 +1,7 @@
 """Collects the data stored about a person, checks whether it may legally be erased, and erases it.
 
-Rows are deleted first and keys last, so repeating an interrupted erasure completes it. The record
-kinds and the CLI commands are defined in other modules.
+Rows are deleted first and keys last, so repeating an interrupted erasure completes it. The cost
+depends only on the person's own records; `purge` does the rest later.
 """
 
 import asyncio
@@ -12,11 +12,13 @@ from itertools import product
 from os import urandom
 from typing import Final
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, delete
 
+from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.people import purge
 from tallystick.services.books.people.person_scope import (
     ALL_NAMES,
     NameChoice,
@@ -35,10 +37,10 @@ from tallystick.services.database.view_models import Balance, Line
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.personal_data.holdings import read_customer_holdings
 from tallystick.services.personal_data.identifiers import ANYBODY
+from tallystick.services.personal_data.job_state import UNUSED
 from tallystick.services.personal_data.name_index import read_identifiers
 from tallystick.services.personal_data.person_keys import ID_BYTES, log_erasures, remove_names
 from tallystick.services.personal_data.record_kinds import (
-    After,
     DataSubject,
     Record,
     RecordKind,
@@ -49,7 +51,7 @@ from tallystick.services.personal_data.tables import (
     count_shared_records,
     record_erasure_and_unlink,
 )
-from tallystick.services.personal_data.vault import KEY_CACHE_S, PersonId, Vault
+from tallystick.services.personal_data.vault import PersonId, Vault
 
 EVERYTHING: Final = Viewer("people", everything=True)
 NOTHING_SHARED: Final = SharedAccounts()
@@ -102,7 +104,11 @@ class SubjectData:
         if self.protected_count:
             reasons.append(_format_legal_hold_message(self.protected_count))
         for account in self.accounts:
-            nonzero_balances = [balance for balance in account.balances if balance.balance_minor]
+            nonzero_balances = [
+                balance
+                for balance in account.balances
+                if balance.balance_minor or balance.reserved_minor
+            ]
             if nonzero_balances:
                 codes = ", ".join(balance.asset.code for balance in nonzero_balances)
                 reasons.append(
@@ -137,16 +143,16 @@ async def load_subject_data(
         )
         joint = (row.account for row in shared.ledger_holdings if row.is_current)
         ledger_accounts = dict.fromkeys((*subject.accounts, *joint))
-        accounts = tuple(_load_subject_account(snapshot, account) for account in ledger_accounts)
+        accounts = tuple(load_subject_account(snapshot, account) for account in ledger_accounts)
         affected = shared.add_to(subject)
-        hold = _find_legal_hold(vault, affected)
+        hold = find_legal_hold(vault, affected)
         protected_count = count_legal_hold_records(connection, vault, kinds, affected)
         return SubjectData(subject, accounts, records, hold, protected_count, shared, names)
 
     return await books.run_query(read)
 
 
-def _find_legal_hold(vault: Vault, subject: DataSubject) -> tuple[str, int] | None:
+def find_legal_hold(vault: Vault, subject: DataSubject) -> tuple[str, int] | None:
     return next(filter(None, map(vault.get_legal_hold, subject.ids)), None)
 
 
@@ -208,7 +214,7 @@ def _format_legal_hold_message(count: int) -> str:
     return f"{records} shared with another person who is under a legal hold"
 
 
-def _load_subject_account(snapshot: ReadSnapshot, account: bytes) -> SubjectAccount:
+def load_subject_account(snapshot: ReadSnapshot, account: bytes) -> SubjectAccount:
     if find_foreign_bank(snapshot, [account]) is not None:
         # The retention period runs from the shard's last payment to or from the account.
         query = PaymentQuery(limit=1)
@@ -247,7 +253,6 @@ async def erase_subject(
     books: Books,
     kinds: Sequence[RecordKind],
     subject: DataSubject,
-    wait_s: float = KEY_CACHE_S,
     shared: SharedAccounts = NOTHING_SHARED,
 ) -> tuple[int, dict[str, int]]:
     """Erase a person. The caller checks balances and the retention period
@@ -257,7 +262,6 @@ async def erase_subject(
         books: The store and its vault.
         kinds: All kinds of records.
         subject: The person.
-        wait_s: How long other processes may still write tokens with an earlier search secret.
         shared: The accounts whose keys remain, and the person's records on them.
 
     Returns:
@@ -269,7 +273,8 @@ async def erase_subject(
         ScrubFailed: The person was erased, but remains of the keys are still on disk.
     """
     vault = books.keys
-    await asyncio.to_thread(vault.keys.check_can_scrub)
+    if await asyncio.to_thread(purge.is_scrub_quick, vault):
+        await asyncio.to_thread(vault.keys.check_can_scrub)
     affected = shared.add_to(subject)
     # The two erasure logs name the single records under a separate id.
     log_ids = (PersonId(urandom(ID_BYTES)),) if shared.own_records else ()
@@ -277,7 +282,7 @@ async def erase_subject(
 
     def delete_unless_held(connection: Connection) -> dict[str, int]:
         # A hold may have been placed while the operator was reading the confirmation prompt.
-        if hold := _find_legal_hold(vault, affected):
+        if hold := find_legal_hold(vault, affected):
             raise OperationalError(f"nothing was erased: a legal hold applies: {hold[0]}")
         if protected_count := count_legal_hold_records(connection, vault, kinds, affected):
             raise OperationalError(
@@ -291,9 +296,9 @@ async def erase_subject(
         return delete_records(connection, kinds, erased)
 
     deleted_counts = await books.database.write_durably(delete_unless_held)
-    key_count = await destroy_keys(books, kinds, subject.ids, wait_s)
+    key_count = await destroy_keys(books, kinds, subject.ids)
     try:
-        await asyncio.to_thread(vault.scrub)
+        await purge.scrub_unless_deferred(books)
     except OperationalError as error:
         raise ScrubFailed(error, key_count, deleted_counts) from None
     return key_count, deleted_counts
@@ -335,36 +340,21 @@ def delete_records(
         adopt_records(connection, subject.ids[0], records)
     deleted_counts = {kind.name: kind.erase(connection, subject) for kind in kinds}
     record_erasure_and_unlink(connection, subject.ids)
+    connection.execute(delete(UNUSED).where(UNUSED.c.person.in_(subject.ids)))
+    purge.schedule_purge(connection, unix_ms())
     return {kind.name: deleted_counts[kind.name] for kind in kinds if not kind.is_confidential}
 
 
-async def destroy_keys(
-    books: Books, kinds: Sequence[RecordKind], ids: Sequence[PersonId], wait_s: float
-) -> int:
-    """Destroy the encryption keys of these people, so that their data can no longer be read. Return
-    the number of keys destroyed.
+async def destroy_keys(books: Books, kinds: Sequence[RecordKind], ids: Sequence[PersonId]) -> int:
+    """Discard the stored reports, destroy the keys of these people, and return their number."""
+    await discard_reports(books, kinds)
+    return await asyncio.to_thread(books.keys.destroy_keys, ids)
 
-    First discard the stored reports, which may name anyone, and rotate the secret that is used to
-    index encrypted records for search.
-    """
-    vault = books.keys
-    shared_id = await asyncio.to_thread(vault.find_person, ANYBODY)
+
+async def discard_reports(books: Books, kinds: Sequence[RecordKind]) -> None:
+    """Delete the stored reports, which may name anyone, and destroy their key."""
+    shared_id = await asyncio.to_thread(books.keys.find_person, ANYBODY)
     if shared_id is not None:
-        await books.database.write_durably(delete_records, kinds, DataSubject((shared_id,), ()))
-        await asyncio.to_thread(vault.destroy_keys, [shared_id])
-    await asyncio.to_thread(vault.add_search_secret)
-    await asyncio.sleep(wait_s)
-    await rebuild_search_tokens(books, kinds)
-    await asyncio.to_thread(vault.drop_old_search_secrets)
-    return await asyncio.to_thread(vault.destroy_keys, ids)
-
-
-async def rebuild_search_tokens(books: Books, kinds: Sequence[RecordKind]) -> None:
-    """Recompute the search tokens (keyed hashes used to look up encrypted records) with the newest
-    secret.
-    """
-    for kind in kinds:
-        if kind.renew is not None:
-            cursor: After | None = None
-            while cursor := await books.database.write_durably(kind.renew, books.keys, cursor):
-                pass
+        subject = DataSubject((shared_id,), (ANYBODY,))
+        await books.database.write_durably(delete_records, kinds, subject)
+        await asyncio.to_thread(books.keys.destroy_keys, [shared_id])

@@ -244,7 +244,11 @@ async def add_payees(
         has_customers = any(payee.customer_number for payee in new_payees)
         if has_customers:
             _begin_customer_import(connection, bank)
-        with extend_freezes(connection, vault, bank) if has_customers else nullcontext():
+        with (
+            extend_freezes(connection, vault, bank)
+            if has_customers and not check
+            else nullcontext()
+        ):
             result = payees.add_payees(
                 connection,
                 vault,

@@ -53,7 +53,7 @@ TOKEN_BATCH_ROWS: Final = 1_000
 def _export_references(
     connection: Connection, vault: Vault, subject: DataSubject
 ) -> Iterator[Record]:
-    for row in _iter_reference_rows(connection, subject):
+    for row in iter_reference_rows(connection, subject):
         for (account, id_), text in payment_references.decrypt_references(vault, [row]).items():
             yield Record(
                 row.noted_ms,
@@ -62,7 +62,7 @@ def _export_references(
 
 
 def _erase_references(connection: Connection, subject: DataSubject) -> int:
-    payment_keys = [(row.account, row.id) for row in _iter_reference_rows(connection, subject)]
+    payment_keys = [(row.account, row.id) for row in iter_reference_rows(connection, subject)]
     for batch in batch_payment_keys(payment_keys):
         connection.execute(
             delete(REFERENCES).where(payment_references.payment_keys_condition(batch))
@@ -70,7 +70,7 @@ def _erase_references(connection: Connection, subject: DataSubject) -> int:
     return len(payment_keys)
 
 
-def _iter_reference_rows(connection: Connection, subject: DataSubject) -> Iterator[Row[Any]]:
+def iter_reference_rows(connection: Connection, subject: DataSubject) -> Iterator[Row[Any]]:
     """Yield the references of payments that the person sent or received, since either may name
     them.
     """
@@ -173,7 +173,7 @@ def _erase_approvals(connection: Connection, subject: DataSubject) -> int:
     return len(digests)
 
 
-def _find_webhook_rows(connection: Connection, subject: DataSubject) -> Sequence[Row[Any]]:
+def find_webhook_rows(connection: Connection, subject: DataSubject) -> Sequence[Row[Any]]:
     """Return the webhooks that a person created, and those that subscribe to one of that person's
     accounts alone.
 
@@ -189,12 +189,12 @@ def _find_webhook_rows(connection: Connection, subject: DataSubject) -> Sequence
 
 
 def _export_webhooks(connection: Connection, _: Vault, subject: DataSubject) -> Iterable[Record]:
-    for row in _find_webhook_rows(connection, subject):
+    for row in find_webhook_rows(connection, subject):
         yield Record(row.made_ms, {"address": row.url})
 
 
 def _erase_webhooks(connection: Connection, subject: DataSubject) -> int:
-    numbers = [row.number for row in _find_webhook_rows(connection, subject)]
+    numbers = [row.number for row in find_webhook_rows(connection, subject)]
     connection.execute(delete(DELIVERIES).where(DELIVERIES.c.webhook.in_(numbers)))
     return connection.execute(delete(WEBHOOKS).where(WEBHOOKS.c.number.in_(numbers))).rowcount
 
@@ -236,7 +236,7 @@ def _subject_condition(table: Table, subject: DataSubject) -> ColumnElement[bool
 def _count_shared_references(
     connection: Connection, _: Vault, subject: DataSubject, held_subject: DataSubject
 ) -> int:
-    subject_keys = {(row.account, row.id) for row in _iter_reference_rows(connection, subject)}
+    subject_keys = {(row.account, row.id) for row in iter_reference_rows(connection, subject)}
     if not subject_keys:
         return 0
     payers = set(held_subject.accounts)
@@ -251,10 +251,8 @@ def _count_shared_references(
 def _count_shared_webhooks(
     connection: Connection, _: Vault, subject: DataSubject, held_subject: DataSubject
 ) -> int:
-    subject_numbers = {row.number for row in _find_webhook_rows(connection, subject)}
-    return sum(
-        row.number in subject_numbers for row in _find_webhook_rows(connection, held_subject)
-    )
+    subject_numbers = {row.number for row in find_webhook_rows(connection, subject)}
+    return sum(row.number in subject_numbers for row in find_webhook_rows(connection, held_subject))
 
 
 def _reassign_references(connection: Connection, vault: Vault, separation: Separation) -> None:
@@ -302,7 +300,7 @@ def _reassign_rows(
 
 
 def _reassign_webhooks(connection: Connection, vault: Vault, separation: Separation) -> None:
-    rows = _find_webhook_rows(connection, DataSubject(tuple(separation.ids), ()))
+    rows = find_webhook_rows(connection, DataSubject(tuple(separation.ids), ()))
     for webhook in subscriptions.decrypt_webhooks(vault, rows):
         viewer = subscriptions.serialize_viewer(webhook.viewer)
         columns = subscriptions.encrypt_webhook_columns(vault, viewer, webhook.secrets)

@@ -67,10 +67,12 @@ def _list_retention_records(
 def _erase_screening_data(connection: Connection, subject: DataSubject) -> int:
     is_subject = HITS.c.person.in_(subject.ids)
     _unlink_cleared_hits(connection, is_subject)
-    connection.execute(
-        delete(BLOCKED).where(BLOCKED.c.hit.in_(select(HITS.c.id).where(is_subject)))
-    )
-    connection.execute(delete(STOPPED).where(STOPPED.c.digest.not_in(select(BLOCKED.c.digest))))
+    has_erased_hit = BLOCKED.c.hit.in_(select(HITS.c.id).where(is_subject))
+    digests = connection.scalars(select(BLOCKED.c.digest).where(has_erased_hit)).all()
+    connection.execute(delete(BLOCKED).where(has_erased_hit))
+    has_hit = select(BLOCKED.c.hit).where(BLOCKED.c.digest == STOPPED.c.digest).exists()
+    for batch in batched(digests):
+        connection.execute(delete(STOPPED).where(STOPPED.c.digest.in_(batch), ~has_hit))
     count = change_rows(connection, Topic.RECORDS, delete(HITS).where(is_subject))
     keys = find_linked_records(connection, screening_requests.KIND, subject.ids)
     screening_requests.erase_requests(connection, keys)

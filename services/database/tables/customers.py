@@ -29,6 +29,7 @@ CUSTOMER_PAYMENTS: Final = Table(
 """One row per payment, with the fields of `CustomerPayment`."""
 Index("customer_payments_person", CUSTOMER_PAYMENTS.c.person, CUSTOMER_PAYMENTS.c.time_ms)
 Index("customer_payments_account", CUSTOMER_PAYMENTS.c.account, CUSTOMER_PAYMENTS.c.time_ms)
+Index("customer_payments_counterparty", *CUSTOMER_PAYMENTS.c["counterparty", "time_ms"])
 
 CUSTOMER_LIMITS: Final = Table(
     "customer_limits",

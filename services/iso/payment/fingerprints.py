@@ -30,8 +30,11 @@ from tallystick.services.personal_data.vault import Vault
 def compute_fingerprints(vault: Vault, message: Message) -> list[bytes]:
     """Return a payment message's 32-byte fingerprint under each search secret, newest first."""
     key = derive_message_key(message)
-    heads = vault.search_tokens(key.hex(), "payment fingerprint")
-    tails = vault.search_tokens((key + deduplication_hash(message)).hex(), "payment fingerprint")
+    purpose = "payment fingerprint"
+    heads = vault.search_tokens(key.hex(), purpose)
+    tails = vault.search_tokens((key + deduplication_hash(message)).hex(), purpose)
+    if heads != vault.search_tokens(key.hex(), purpose):  # a purge has just changed the secrets
+        return compute_fingerprints(vault, message)
     return [head + tail for head, tail in zip(heads, tails, strict=True)]
 
 

@@ -70,12 +70,12 @@ def recompute_search_tokens(
     connection: Connection, vault: Vault, after: After | None
 ) -> After | None:
     """Recompute the tokens of one batch of messages (`RecordKind.renew` for both tables)."""
-    table_name, last_key = after or (MESSAGES.name, b"")
-    table = MESSAGES if table_name == MESSAGES.name else PASSED
+    table_index, last_key = after or (0, b"")
+    table = _TABLES[int(table_index)]
     keys = _index_batch(connection, vault, table, table.c.key > last_key, table.c.key)
     if keys:
-        return table.name, keys[-1]
-    return (PASSED.name, b"") if table is MESSAGES else None
+        return table_index, keys[-1]
+    return (_TABLES.index(PASSED), b"") if table is MESSAGES else None
 
 
 def has_stale_tokens(connection: Connection, vault: Vault) -> bool:

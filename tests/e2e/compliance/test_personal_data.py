@@ -65,6 +65,9 @@ def test_guide_commands_export_and_erase_personal_data(net: RunningNetwork) -> N
     (net.folder / "erika.json").unlink()  # handed to the customer
 
     assert "5 years" in run_documented_command(f"{erase} --yes", 1)
+    maintain = "tallystick personal-data maintain --config books/books.toml"
+    assert "listed" in run_documented_command(f"{maintain} --dry-run")
+    assert json.loads(run_documented_command(f"{maintain} --json"))["erased"] == 0
     config = net.folder / "books" / "books.toml"
     config.write_text(config.read_text() + "\nkeep_years = 0\n")
     run_documented_command(hold)

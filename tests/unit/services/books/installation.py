@@ -19,6 +19,7 @@ from tallystick.services.personal_data.key_upgrade import ALL_TABLES
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.services.sql.connections import open_database
 from tests.books.customers import build_books_with_two_customers
+from tests.books.purges import purge_now
 
 
 class Installation:
@@ -65,7 +66,8 @@ class Installation:
             data = await load_subject_data(
                 books, KINDS, *books.keys.search_persons("Erika Mustermann")
             )
-            await erase_subject(books, KINDS, data.subject, wait_s=0)
+            await erase_subject(books, KINDS, data.subject)
+            await purge_now(books)
             return data.subject.ids
 
     def run_key_sql(self, *statements: str) -> None:

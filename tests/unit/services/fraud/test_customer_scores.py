@@ -85,7 +85,7 @@ async def test_replay_verifies_scores_by_account_and_reports_erased_input(bank):
 async def erase(bank, customer):
     (person,) = bank.vault.search_persons(customer[1])
     subject = (await load_subject_data(bank.books, KINDS, person)).subject
-    await erase_subject(bank.books, KINDS, subject, wait_s=0)
+    await erase_subject(bank.books, KINDS, subject)
 
 
 @pytest.mark.parametrize("erased", [ERIKA, BAKER], ids=["customer", "counterparty"])

@@ -174,7 +174,7 @@ async def test_erasing_a_creditor_leaves_the_debtors_total_unchanged(bank):
     await bank.check(make_order(MAX, 60, ERIKA), rejected := make_order(MAX, 30, ERIKA))
     await bank.answer(rejected, "RJCT")
     data = await load_subject_data(bank.books, KINDS, *bank.vault.search_persons(ERIKA[1]))
-    await erase_subject(bank.books, KINDS, data.subject, wait_s=0)
+    await erase_subject(bank.books, KINDS, data.subject)
     assert await bank.check(make_order(MAX, 41), make_order(MAX, 40)) == ["AM14", None]
 
 
@@ -257,7 +257,7 @@ async def test_erasure_leaves_no_name_account_or_id_of_a_customer(bank, tmp_path
     data = await load_subject_data(bank.books, KINDS, person)
     assert [record.fields["name"] for record in data.records["customer payments"]] == [ERIKA[0]] * 4
 
-    await erase_subject(bank.books, KINDS, data.subject, wait_s=0)
+    await erase_subject(bank.books, KINDS, data.subject)
     tables = [table for table in STORE.sorted_tables if table is not ERASED]
     rows = await bank.database.read(
         lambda connection: [row for table in tables for row in connection.execute(select(table))]

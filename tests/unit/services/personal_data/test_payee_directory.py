@@ -20,6 +20,7 @@ from tallystick.services.personal_data.payee_directory import (
 from tallystick.services.personal_data.payee_entry import build_payee, parse_payee_query
 from tallystick.services.personal_data.payee_records import PAYEE_RECORDS
 from tallystick.services.personal_data.record_kinds import DataSubject
+from tallystick.services.personal_data.search_secrets import add_search_secret
 from tallystick.services.personal_data.tables import STORE
 
 ALDER, BIRCH = 2, 2**32 - 3
@@ -260,7 +261,7 @@ async def test_erased_payee_is_not_found_after_token_renewal(store, vault):
     records = await store(lambda connection: list(PAYEE_RECORDS.about(connection, vault, acme)))
     assert [(record.when_ms, record.fields["name"]) for record in records] == [(NOW_MS, "Acme")]
     assert await store(PAYEE_RECORDS.erase, acme) == 1
-    vault.add_search_secret()
+    add_search_secret(vault)
     cursor = None
     while (cursor := await store(PAYEE_RECORDS.renew, vault, cursor)) is not None:
         pass

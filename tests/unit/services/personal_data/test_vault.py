@@ -4,6 +4,7 @@ it.
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from hashlib import sha256
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -12,6 +13,7 @@ from sqlalchemy import delete
 
 from tallystick.common.errors import InvariantError, OperationalError
 from tallystick.services.database.migration_runner import migrate
+from tallystick.services.personal_data import compression
 from tallystick.services.personal_data.identifiers import (
     account_number_identifier,
     iban_identifier,
@@ -21,15 +23,17 @@ from tallystick.services.personal_data.identifiers import (
 from tallystick.services.personal_data.key_database import open_key_database
 from tallystick.services.personal_data.key_location import key_database_url
 from tallystick.services.personal_data.person_keys import PEOPLE
+from tallystick.services.personal_data.search_secrets import add_search_secret, drop_secrets_before
 from tallystick.services.personal_data.tables import (
     find_linked_records,
     link_records,
     pair_with_key_database,
     unlink_records,
 )
-from tallystick.services.personal_data.vault import KEY_CACHE_S, SubjectErased, Vault
+from tallystick.services.personal_data.vault import KEY_CACHE_S, CorruptRecord, SubjectErased, Vault
 from tallystick.services.sql.connections import open_database
 from tests.books.keys import create_vault
+from tests.unit.network.iso20022.samples import sample_document
 
 ERIKA_NAME = name_identifier("Erika Mustermann")
 
@@ -198,10 +202,10 @@ def test_search_tokens_are_stable_until_secrets_rotate(vault, open_another_vault
         *vault.search_tokens("Invoice 77", "note"),
         *vault.search_tokens("Invoice 78", "reference"),
     }
-    vault.add_search_secret()
+    secret_id = add_search_secret(vault)
     newest, oldest = open_another_vault().search_tokens("Invoice 77", "reference")
     assert oldest == first != newest
-    vault.drop_old_search_secrets()
+    drop_secrets_before(vault, secret_id)
     assert vault.search_tokens("Invoice 77", "reference") == (newest,)
 
 
@@ -332,3 +336,20 @@ def test_cache_eviction_is_not_mistaken_for_erasure(vault, monkeypatch):
 
     monkeypatch.setattr(vault.keys, "read", evict_then_read)
     assert vault.open([first, second], ciphertext, "message") == b"text"
+
+
+def test_compressed_record_is_smaller_and_its_format_is_authenticated(vault, open_another_vault):
+    people = [vault.get_or_create_person("iban:DE1")]
+    document = sample_document("pacs.008.001.08").encode()
+    plain = vault.encrypt(people, document, "message")
+    vault.should_compress = True
+    compressed = vault.encrypt(people, document, "message")
+    assert len(compressed) < len(plain) / 2
+    for sealed, other in (plain, compressed), (compressed, plain):
+        assert open_another_vault().open(people, sealed, "message") == document
+        with pytest.raises(CorruptRecord):
+            vault.open(people, other[:1] + sealed[1:], "message")
+
+
+def test_compression_dictionary_never_changes():
+    assert sha256(compression.DICTIONARY).hexdigest()[:16] == "0a26c085629f6038"

@@ -5,6 +5,7 @@ import shutil
 import sqlite3
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from sqlalchemy import text
@@ -21,8 +22,11 @@ from tallystick.services.compliance.screening import lists as screening_lists
 from tallystick.services.database.store import notes
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.personal_data.identifiers import ledger_account_identifier, name_identifier
+from tallystick.services.personal_data.record_kinds import RecordKind
 from tallystick.services.sql.connections import open_database
 from tests.books.customers import BANK_VIEWER
+from tests.books.purges import purge_now
+from tests.unit.services.books import installation as installations
 from tests.unit.services.books.installation import Installation
 from tests.unit.services.fraud.screening.screening_bank import blocked_payments
 
@@ -87,14 +91,33 @@ async def test_erasures_are_reapplied_after_any_loss(site, server, lost):
         assert vault.filter_not_erased(ids) == set()
 
 
+async def test_restore_reads_messages_only_after_a_purge_has_ended(site, monkeypatch):
+    messages = Mock(**{"renew.return_value": None})
+    kind = RecordKind("messages", Mock(), Mock(), messages.renew, is_stale=messages.is_stale)
+    monkeypatch.setattr(installations, "KINDS", (*KINDS, kind))
+    async with site.running() as books:
+        await purge_now(books, should_stop=lambda: True)
+    assert await site.state() == EVERYTHING
+    await site.restore(site.backup)
+    assert messages.mock_calls == []
+    async with site.running() as books:
+        await purge_now(books)
+    await site.restore(site.backup)
+    messages.renew.assert_called_once()
+    assert await site.state() == EVERYTHING
+
+
 async def test_manually_restored_store_raises_alert_and_is_repaired(site):
     await site.erase_erika()
     store = open_backup_store(site.url)
     with store.require_offline():
         store.replace(next(site.backup.folder.glob("books.*")))
-    assert await site.state() == (["Rückzahlung an Erika", "Gebühr Max"], ["erasures"])
+    assert await site.state() == (
+        ["Rückzahlung an Erika", "Gebühr Max"],
+        ["erasures", "search index"],
+    )
     async with site.running() as books:
-        assert not (await key_reconciliation.repair(books, KINDS, wait_s=0)).remaining
+        assert not (await key_reconciliation.repair(books, KINDS)).remaining
     assert await site.state() == ONLY_MAX
 
 
@@ -106,12 +129,12 @@ async def test_manually_restored_keys_raise_alerts_until_discarded(site):
             notes.add_note, books.keys, BANK_VIEWER, bytes(20), None, "newcomer", 9
         )
     shutil.copy(site.backup.keys_file, site.folder / "people-keys.sqlite")
-    assert await site.state() == (["Gebühr Max"], ["erasures", "missing keys"])
+    assert await site.state() == (["Gebühr Max"], ["erasures", "missing keys", "search index"])
     async with site.running() as books:
-        (remaining,) = (await key_reconciliation.repair(books, KINDS, wait_s=0)).remaining
+        (remaining,) = (await key_reconciliation.repair(books, KINDS)).remaining
         assert "lacks 1 of the keys" in remaining
         assert books.keys.search_persons("Erika Mustermann") == []
-        result = await key_reconciliation.repair(books, KINDS, discard_unreadable=True, wait_s=0)
+        result = await key_reconciliation.repair(books, KINDS, discard_unreadable=True)
         assert result.records == 1
     assert await site.state() == ONLY_MAX
 

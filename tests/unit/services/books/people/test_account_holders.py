@@ -21,7 +21,7 @@ from tallystick.hub.builders import build_iban
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import derive_payment_id, parse_uetr_id
 from tallystick.network.wire.digest import ZERO
-from tallystick.services.books.backup.key_reconciliation import check_keys_at_startup, repair
+from tallystick.services.books.backup.key_reconciliation import repair
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.books.people.payee_directory import add_payees
 from tallystick.services.books.people.person_scope import (
@@ -57,7 +57,11 @@ from tallystick.services.personal_data.holdings import (
     ACCOUNTS_PER_CUSTOMER_MAX,
     HOLDERS_PER_ACCOUNT_MAX,
 )
-from tallystick.services.personal_data.name_index import search_names
+from tallystick.services.personal_data.name_index import (
+    has_unindexed_names,
+    index_names,
+    search_names,
+)
 from tallystick.services.personal_data.person_keys import NAMES, compute_spelling_token
 from tests.books.dialects import DATABASES
 from tests.books.hub_customers import BAKER, OWN_AGENT, make_order, serve_hub_bank
@@ -143,7 +147,7 @@ class Staff:
 
     def erase(self, text, *names, is_all=False) -> None:
         data = self.load(text, *names, is_all=is_all)
-        self.run(erase_subject(self.bank.books, KINDS, data.subject, 0, data.shared))
+        self.run(erase_subject(self.bank.books, KINDS, data.subject, data.shared))
 
 
 def list_amounts(data) -> list[int]:
@@ -494,7 +498,7 @@ def test_names_on_one_account_stay_apart_even_after_a_restore(staff, bank):
         assert staff.load(provider).names == []
         backup.backup(store)
     assert staff.load(provider, is_all=True).names
-    staff.run(repair(bank.books, KINDS, wait_s=0))
+    staff.run(repair(bank.books, KINDS))
     assert len(staff.load(provider).records["messages to the hub"]) == 1
 
 
@@ -520,7 +524,8 @@ def test_search_finds_former_names_and_those_of_an_earlier_release(staff, bank):
     token = compute_spelling_token(bank.vault.cipher_for_identifiers, "name:soeren moeller")
     bank.vault.keys.write(lambda keys: keys.execute(delete(NAMES).filter_by(token=token)))
     assert staff.search("Möller, Sören") == []
-    staff.run(check_keys_at_startup(bank.books))
+    staff.run(index_names(bank.vault))
+    assert not has_unindexed_names(bank.vault)
     assert "Also named Soeren Moeller" in staff.read_page("Möller, Sören")
 
 

@@ -75,7 +75,7 @@ async def test_authors_are_pseudonymized_and_erased_with_user(authored_records, 
     subject_records = await load_subject_data(books, KINDS, clerk)
     actions = [record.fields["action"] for record in subject_records.records["authorship"]]
     assert len([action for action in actions if action != "access log: decision"]) == 6
-    await erase_subject(books, KINDS, subject_records.subject, wait_s=0)
+    await erase_subject(books, KINDS, subject_records.subject)
     assert await authors() == ["(erased)"] * 6
 
 
@@ -88,4 +88,4 @@ async def test_legal_hold_on_customer_blocks_author_erasure(authored_records, va
         books, KINDS, *vault.search_persons("user:anna.clerk")
     )
     with pytest.raises(OperationalError, match="5 records are shared"):
-        await erase_subject(books, KINDS, subject_records.subject, wait_s=0)
+        await erase_subject(books, KINDS, subject_records.subject)

@@ -25,6 +25,7 @@ from tallystick.services.relay.event_reader import BooksSource
 from tallystick.services.relay.event_reader import EventFilter as RelayWanted
 from tallystick.services.sql.connections import open_database
 from tests.books.customers import BANK_VIEWER, build_books_with_two_customers
+from tests.books.purges import purge_now
 
 TOPIC = RelayWanted(None, for_bank=True)
 LATER = date(2032, 1, 1)
@@ -90,7 +91,7 @@ async def test_erasure_removes_all_data_of_subject_and_keeps_other_subjects(
     [person] = vault.search_persons("Erika Mustermann")
     data = await load_subject_data(books, KINDS, person)
     assert data.find_erasure_blockers(5, LATER) == []
-    keys, erased_counts = await erase_subject(books, KINDS, data.subject, wait_s=0)
+    keys, erased_counts = await erase_subject(books, KINDS, data.subject)
     assert (
         keys,
         erased_counts["references"],
@@ -111,6 +112,7 @@ async def test_erasure_removes_all_data_of_subject_and_keeps_other_subjects(
             notes.list_notes, vault, BANK_VIEWER, max_.account, None
         )
     ] == ["Max rief an"]
+    await purge_now(books)
     page = await books.run_query(list_payments, BANK_VIEWER, PaymentQuery(id="gebühr max"))
     assert len(page.lines) == 1, "others are still found under the new secret"
     assert vault.search_tokens("mustermann, miete", "reference") != tokens
@@ -140,9 +142,8 @@ async def test_old_backup_is_unreadable_only_for_erased_subject(bank, vault, tmp
     books, erika, max_ = bank
     back_up_store(tmp_path)
     [person] = vault.search_persons("Erika Mustermann")
-    await erase_subject(
-        books, KINDS, (await load_subject_data(books, KINDS, person)).subject, wait_s=0
-    )
+    await erase_subject(books, KINDS, (await load_subject_data(books, KINDS, person)).subject)
+    await purge_now(books)
     old_database = open_database(f"sqlite:///{tmp_path}/old.sqlite")
     payment_keys = [(erika.account, b"\1" * 32), (max_.account, b"\3" * 32)]
     assert list(
@@ -199,11 +200,11 @@ async def test_interrupted_erasure_is_completed_on_retry(bank, vault):
     [person] = vault.search_persons("Erika Mustermann")
     subject = (await load_subject_data(books, KINDS, person)).subject
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(vault, "drop_old_search_secrets", raise_disk_full)
+        patch.setattr(vault, "destroy_keys", raise_disk_full)
         with pytest.raises(OperationalError):
-            await erase_subject(books, KINDS, subject, wait_s=0)
+            await erase_subject(books, KINDS, subject)
     assert vault.search_persons("Erika Mustermann") == [person]
-    assert (await erase_subject(books, KINDS, subject, wait_s=0))[0] == 2
+    assert (await erase_subject(books, KINDS, subject))[0] == 2
     assert len(vault.search_tokens("x", "reference")) == 1
 
 
@@ -220,14 +221,14 @@ async def test_records_shared_with_held_subject_block_erasure(bank, vault, messa
     before = await load_subject_data(books, KINDS, max_)
 
     with pytest.raises(OperationalError, match=f"{2 + messages} records are shared"):
-        await erase_subject(books, KINDS, subject, wait_s=0)
+        await erase_subject(books, KINDS, subject)
     assert await load_subject_data(books, KINDS, max_) == before
     document = subject_data_to_json(await load_subject_data(books, KINDS, erika), 5, LATER)
     assert not document["may_be_erased"]
     assert "Amtsgericht" not in json.dumps(document)
 
     vault.set_legal_hold(max_, "", 2)
-    await erase_subject(books, KINDS, subject, wait_s=0)
+    await erase_subject(books, KINDS, subject)
     assert vault.search_persons("Erika Mustermann") == []
 
 
@@ -241,4 +242,4 @@ async def test_only_own_legal_hold_blocks_erasure(bank, vault):
     assert data.find_erasure_blockers(5, LATER) == []
     vault.set_legal_hold(erika, "her case", 2)
     with pytest.raises(OperationalError, match="her case"):
-        await erase_subject(books, KINDS, data.subject, wait_s=0)
+        await erase_subject(books, KINDS, data.subject)

@@ -105,7 +105,7 @@ async def test_erasing_one_person_keeps_others_records(clerk, format_1):
     anna_data = await clerk.get_subject_data(ANNA)
     counts = {kind: len(records) for kind, records in anna_data.records.items() if records}
     assert counts == {"references": 1, "notes": 1, "webhooks": 1, "payees": 2}
-    await erase_subject(books, KINDS, (await clerk.get_subject_data(MAX)).subject, wait_s=0)
+    await erase_subject(books, KINDS, (await clerk.get_subject_data(MAX)).subject)
     assert await clerk.get_subject_data(ANNA) == anna_data
 
 

@@ -208,7 +208,7 @@ async def test_background_jobs_process_only_banks_of_shard(other_database: Datab
 
     assert scenario.alice.account in await other_database.read(find_payers_to_erase)
     assert (
-        await books.run_query(erasure._load_subject_account, scenario.shop.account)
+        await books.run_query(erasure.load_subject_account, scenario.shop.account)
     ).last_line is not None
 
 

@@ -223,7 +223,7 @@ def test_page_is_for_own_officers_logs_access_and_ends_with_erasure(tmp_path):
 
         (person,) = bank.vault.search_persons(ERIKA[1])
         subject = run(load_subject_data(bank.books, KINDS, person)).subject
-        run(erase_subject(bank.books, KINDS, subject, wait_s=0))
+        run(erase_subject(bank.books, KINDS, subject))
         assert officer.open(path).status == 404
         events = read_webhook_bodies(bank, bank.officer.viewer), read_kafka_values(bank)
         assert path.rpartition("/")[2] not in str(events)

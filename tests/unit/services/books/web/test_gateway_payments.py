@@ -51,6 +51,7 @@ from tests.books.gateway_day import (
 )
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, START_MS
 from tests.books.page_client import PageClient, PagesHarness
+from tests.books.purges import purge_now
 from tests.books.queues import QueueScenario
 from tests.unit.network.iso20022.samples import IBAN
 
@@ -300,21 +301,14 @@ def test_erasure_removes_the_message_and_keeps_others_searchable(ledger, tmp_pat
         token, vault = harness.bank(ledger.alder), harness.vault
         books = SimpleNamespace(keys=vault, database=harness.database)
         kinds = [PASSED_RECORDS, GATEWAY_RECORDS]
-        unrelated_subject = DataSubject(
-            *vault.get_ids_and_identifiers(vault.get_or_create_person("name:a stranger"))
-        )
-        harness.run(
-            erase_subject(books, kinds, unrelated_subject, wait_s=0)
-        )  # replaces the token secret
+        harness.run(purge_now(books, kinds))  # replaces the token secret
         for payment in (REJECTED, RECEIVED):
             assert search_api(harness, token, payment.end_to_end_id)
         assert not harness.run(harness.database.read(has_stale_tokens, vault))
 
         (debtor,) = vault.search_persons(IBAN)
         harness.run(
-            erase_subject(
-                books, kinds, DataSubject(*vault.get_ids_and_identifiers(debtor)), wait_s=0
-            )
+            erase_subject(books, kinds, DataSubject(*vault.get_ids_and_identifiers(debtor)))
         )
         for payment in (REJECTED, RECEIVED):
             assert search_api(harness, token, payment.end_to_end_id) == []

@@ -261,7 +261,7 @@ def test_cached_list_drops_an_ended_payment_and_an_erased_name(tmp_path):
         (debtor,) = vault.search_persons(IBAN)
         books = SimpleNamespace(keys=vault, database=harness.database)
         subject = DataSubject(*vault.get_ids_and_identifiers(debtor))
-        harness.run(erase_subject(books, [PASSED_RECORDS, GATEWAY_RECORDS], subject, wait_s=0))
+        harness.run(erase_subject(books, [PASSED_RECORDS, GATEWAY_RECORDS], subject))
         assert len(list_rows()) == 1
         for path in ("/", "/payments", order.path):
             assert "Achterberg" not in staff.open(path).html

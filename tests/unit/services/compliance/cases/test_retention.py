@@ -77,16 +77,16 @@ async def test_erasure_waits_for_decision_and_retention_period(books, vault):
 
     assert "is open" in (await list_obstacles(date(2099, 1, 1)))[0]
     with pytest.raises(OperationalError, match="nothing was erased"):
-        await erase_subject(books, KINDS, mule, wait_s=0)
+        await erase_subject(books, KINDS, mule)
     await change_case(books, ANNA, 1, CLOSE, 1_800_000_000_000)
     assert "until 2032-01-15" in (await list_obstacles(date(2032, 1, 14)))[0]
     assert await list_obstacles(date(2032, 1, 15)) == []
 
     vault.set_legal_hold(*vault.search_persons(LISTED_NAME), "court order", NOW)
     with pytest.raises(OperationalError, match="legal hold"):
-        await erase_subject(books, KINDS, mule, wait_s=0)
+        await erase_subject(books, KINDS, mule)
     vault.set_legal_hold(*vault.search_persons(LISTED_NAME), "", NOW)
-    _, certified = await erase_subject(books, KINDS, mule, wait_s=0)
+    _, certified = await erase_subject(books, KINDS, mule)
     assert "cases" not in certified
     with pytest.raises(Refused, match="no case 1"):
         await books.run_query(load_case_file, ANNA, 1)
@@ -102,7 +102,7 @@ async def test_erasing_counterparty_or_officer_keeps_case(books, vault):
         stored = repr(await books.database.read(lambda store, sql=dump: store.execute(sql).all()))
         assert not any(secret in stored for secret in (LISTED_NAME, "anna", CLOSE.text))
     for name in (LISTED_NAME, "user:anna.keller"):
-        await erase_subject(books, KINDS, await find_subject(books, name), wait_s=0)
+        await erase_subject(books, KINDS, await find_subject(books, name))
     case = await books.run_query(load_case_file, ANNA, 1)
     assert [alert.source for alert in case.alerts] == ["rule"]
     assert (case.history[-1].author, case.history[-1].text) == ("(erased)", CLOSE.text)
@@ -114,9 +114,7 @@ async def test_case_follows_account_when_subjects_are_separated(books, vault):
     share_one_key(vault, ledger_account_identifier(STORY.other.account), MULE)
     await open_case(books, ANNA, STORY.mule.account, "A victim called.", NOW)
     await separate_person(books, KINDS, vault.get_or_create_person(MULE), [MULE])
-    await erase_subject(
-        books, KINDS, await find_subject(books, STORY.other.account.hex()), wait_s=0
-    )
+    await erase_subject(books, KINDS, await find_subject(books, STORY.other.account.hex()))
     assert (await books.run_query(load_case_file, ANNA, 1)).history[0].text == "A victim called."
 
 

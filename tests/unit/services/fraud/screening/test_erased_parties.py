@@ -41,10 +41,10 @@ async def test_outgoing_payment_of_erased_party_has_no_result(env, is_stored_dur
     if is_stored_during_erasure:
         await write(delete_records, KINDS, subject)
         await write(add_requests, vault, [request, other_request])
-        await destroy_keys(books, KINDS, subject.ids, wait_s=0)
+        await destroy_keys(books, KINDS, subject.ids)
     else:
         await write(add_requests, vault, [request, other_request])
-        await erase_subject(books, KINDS, subject, wait_s=0)
+        await erase_subject(books, KINDS, subject)
     await env.bank.run_until_idle()
 
     assessment, outcome = await env.submit(raw)
@@ -68,7 +68,7 @@ def test_incoming_message_of_erased_party_is_not_delivered(tmp_path):
             DataSubject(*vault.get_ids_and_identifiers(*vault.search_persons(name)))
             for name in names[:2]
         )
-        gateway.run(erase_subject(gateway.harness.books, KINDS, erased, wait_s=0))
+        gateway.run(erase_subject(gateway.harness.books, KINDS, erased))
         vault.destroy_keys(keyless.ids)  # as if its message had been stored during the erasure
         gateway.ledger.seal(*(payment.raw for payment in payments))
         gateway.work()

@@ -274,7 +274,7 @@ async def test_screened_names_do_not_leak_and_can_be_erased(bank, parties, tmp_p
     assert all([await read_rows(bank, table) for table in (HITS, BLOCKED, REQUESTS)])
     subject = DataSubject(*bank.vault.get_ids_and_identifiers(person))
     with pytest.raises(OperationalError, match="review is open"):
-        await erase_subject(bank.books, KINDS, subject, wait_s=0)
+        await erase_subject(bank.books, KINDS, subject)
     await bank.database.write_durably(delete_records, KINDS, subject)
     assert [await read_rows(bank, table) for table in (HITS, BLOCKED)] == [[], []]
     (request,) = await read_rows(bank, REQUESTS)

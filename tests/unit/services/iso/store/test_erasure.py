@@ -56,7 +56,6 @@ async def forget(gateway, identifier: str) -> None:
         books,
         [GATEWAY_RECORDS],
         DataSubject(*gateway.vault.get_ids_and_identifiers(person)),
-        wait_s=0,
     )
 
 

@@ -48,7 +48,7 @@ async def test_separating_data_subjects_reassigns_messages_by_account(tmp_path):
             ["pacs.008.001.08", "camt.056.001.08"],
         )
 
-        await erase_subject(books, [GATEWAY_RECORDS], other_subject, wait_s=0)
+        await erase_subject(books, [GATEWAY_RECORDS], other_subject)
         assert None not in vault.decrypt_many(read_encrypted_records(bank))
         assert NAME.encode() in decrypt_records(bank, read_encrypted_records(bank))
         assert OTHER_IBAN.encode() not in decrypt_records(bank, read_encrypted_records(bank))

@@ -1,0 +1,136 @@
+"""Work on one person, and a start, take no more database steps in a larger bank."""
+
+from collections import Counter
+
+import pytest
+from sqlalchemy import Engine, delete, event
+
+from tallystick.cli.operator_support.record_kinds import KINDS
+from tallystick.hub.builders import build_iban
+from tallystick.services.books.backup import key_comparison
+from tallystick.services.books.backup.key_reconciliation import (
+    check_key_consistency,
+    check_keys_at_startup,
+    prepare_databases,
+)
+from tallystick.services.books.people import purge
+from tallystick.services.books.people.erasure import erase_subject, load_subject_data
+from tallystick.services.books.people.payee_directory import add_payees, list_payees
+from tallystick.services.books.people.person_scope import find_people
+from tallystick.services.books.people.person_separation import separate_corrected_people
+from tallystick.services.books.people.retention_rules import find_active_ids
+from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
+from tallystick.services.compliance.cases.customer_queries import (
+    load_customer_file,
+    search_customers,
+)
+from tallystick.services.iso.store import compression_switch
+from tallystick.services.personal_data.holdings import END_MS
+from tallystick.services.personal_data.identifiers import ANYBODY
+from tallystick.services.personal_data.person_keys import PEOPLE
+from tests.books.hub_customers import make_order, open_hub_bank
+
+ADDED_CUSTOMERS = 400
+
+
+@pytest.fixture
+def measure():
+    """A function that awaits work, and returns the instructions that SQLite has executed for it."""
+    steps = Counter()
+
+    def count_step():
+        steps["total"] += 1
+
+    def attach(connection, *_):
+        connection.connection.driver_connection.set_progress_handler(
+            count_step if steps else None, 1
+        )
+
+    async def count_steps(work) -> int:
+        steps["total"] = 0
+        await work
+        return steps.pop("total")
+
+    event.listen(Engine, "before_cursor_execute", attach)
+    yield count_steps
+    event.remove(Engine, "before_cursor_execute", attach)
+
+
+@pytest.fixture
+async def bank(database, tmp_path, monkeypatch):
+    monkeypatch.setattr(key_comparison, "PAGE_ROWS", 2)
+    monkeypatch.setattr(purge, "PROMPT_SCRUB_KEYS_MAX", 2)
+    async with open_hub_bank(database, tmp_path) as bank:
+        await prepare_databases(bank.books)
+        yield bank
+
+
+def build_party(number: int) -> tuple[str, str]:
+    return f"Customer {number}", build_iban("DE", f"37040044{number:010}")
+
+
+async def add_customers(bank, numbers) -> None:
+    parties, account = list(map(build_party, numbers)), bank.settlement.account.hex()
+    rows = [
+        {"name": name, "iban": iban, "customer_number": name, "account": account}
+        for name, iban in parties
+    ]
+    result = await add_payees(bank.books, bank.officer.viewer, rows, numbers[0], gateway_scope=True)
+    assert result.added == len(rows)
+    await bank.check(*(make_order(party, 1) for party in parties))
+
+
+async def measure_operations(bank, measure, number: int) -> dict[str, int]:
+    books, name = bank.books, build_party(number)[0]
+    steps = {"import": await measure(add_customers(bank, range(number, number + 5)))}
+    (person,) = await bank.database.read(find_people, bank.vault, name)
+    subject = (await load_subject_data(books, KINDS, person)).subject
+    bank.vault.get_or_create_person(ANYBODY)
+    bank.vault.set_legal_hold(*bank.vault.search_persons(build_party(1)[1]), "court", 1)
+    operations = {
+        "search": books.run_query(search_customers, bank.officer, name),
+        "page": books.run_query(load_customer_file, bank.officer, person, (END_MS, 0), 0),
+        "list": books.run_query(list_payees, bank.officer.viewer, None, 5, ended=False),
+        "separation": separate_corrected_people(books, KINDS, person),
+        "export": load_subject_data(books, KINDS, person),
+        "retention": bank.database.read(find_active_ids, subject.ids, END_MS),
+        "erasure": erase_subject(books, KINDS, subject),
+        "command": prepare_databases(books),
+        "start": check_keys_at_startup(books),
+    }
+    for operation, work in operations.items():
+        bank.vault.clear_cache()
+        steps[operation] = await measure(work)
+    return steps
+
+
+@pytest.mark.parametrize("url", ["sqlite"], indirect=True)
+async def test_operations_read_no_rows_of_other_customers(bank, measure):
+    await add_customers(bank, range(1, 50))
+    small = await measure_operations(bank, measure, 100)
+    await add_customers(bank, range(200, 200 + ADDED_CUSTOMERS))
+    large = await measure_operations(bank, measure, 1_000)
+    slopes = {name: (large[name] - small[name]) / ADDED_CUSTOMERS for name in small}
+    assert all(small.values())
+    assert {name: slope for name, slope in slopes.items() if slope >= 3} == {}, (
+        "a row takes 3 steps"
+    )
+
+
+async def test_start_keeps_the_alert_of_a_complete_comparison(bank):
+    await add_customers(bank, range(1, 7))
+    await add_customers(bank, range(7, 10))
+    lost_id = min(bank.vault.search_persons(build_party(number)[1])[0] for number in range(1, 7))
+    bank.vault.keys.write(lambda keys: keys.execute(delete(PEOPLE).filter_by(id=lost_id)))
+    assert "lacks 1 of the keys" in (await check_key_consistency(bank.books))[0]
+    assert await check_key_consistency(bank.books, is_quick=True) == []
+    assert await bank.database.read(list_open_alerts_of_kind, BooksAlertKind.PEOPLE_KEYS)
+
+
+async def test_compression_waits_for_the_protocol_level_and_every_instance(bank, monkeypatch):
+    for level in (8, 9, 10):
+        bank.ledger.raise_level(level)
+        await bank.catch_up()
+        assert await bank.books.run_query(compression_switch.can_compress) == (level == 10)
+    monkeypatch.setattr(compression_switch, "is_earlier_release_connected", lambda *_: True)
+    assert not await bank.books.run_query(compression_switch.can_compress)

@@ -1,0 +1,209 @@
+"""The nightly job erases only the people whom nothing protects any longer."""
+
+from datetime import UTC, datetime
+from unittest.mock import Mock
+
+import pytest
+from sqlalchemy import insert, update
+
+from tallystick.cli.operator_support.record_kinds import KINDS
+from tallystick.common.clock import unix_ms
+from tallystick.common.errors import OperationalError
+from tallystick.common.time_units import DAY_MS
+from tallystick.network.wire.transactions import Restrict
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.services.books.app import nightly_job
+from tallystick.services.books.backup.key_reconciliation import check_key_consistency
+from tallystick.services.books.people import purge, retention_rules
+from tallystick.services.books.people.payee_directory import add_payees
+from tallystick.services.books.people.retention import GRACE_MS, RetentionRun
+from tallystick.services.books.people.retention_rules import Obstacle
+from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
+from tallystick.services.compliance.alerts import AlertSource, NewAlert, raise_alerts
+from tallystick.services.compliance.screening import hits
+from tallystick.services.database.tables.gateway import MESSAGES
+from tallystick.services.database.tables.restores import RESTORES
+from tallystick.services.iso.store.needed_messages import has_needed_messages
+from tallystick.services.iso.store.outbox_store import OutboxEntry, add_entries
+from tallystick.services.personal_data.identifiers import iban_identifier, ledger_account_identifier
+from tests.books.hub_customers import BAKER, ERIKA, MAX, make_order, open_hub_bank
+from tests.books.ledgers import ALDER
+from tests.unit.network.iso20022 import samples
+
+YEAR_MS = 367 * DAY_MS
+
+
+@pytest.fixture
+async def bank(database, tmp_path):
+    """A bank whose customer Erika has paid the baker."""
+    async with open_hub_bank(database, tmp_path) as bank:
+        await pay(bank, ERIKA)
+        yield bank
+
+
+async def pay(bank, debtor, creditor=BAKER) -> None:
+    order = make_order(debtor, 10, creditor)
+    await bank.pay(order)
+    await bank.answer(order, "ACSC")
+
+
+async def advance(bank, duration_ms=YEAR_MS) -> None:
+    bank.ledger.now_ms += duration_ms
+    bank.ledger.seal()
+    await bank.catch_up()
+
+
+def build_run(bank, check=has_needed_messages, **options) -> RetentionRun:
+    return RetentionRun(bank.books, KINDS, check, 1, bank.ledger.now_ms, **options)
+
+
+def list_known(bank) -> list[tuple[str, str]]:
+    return [party for party in (ERIKA, MAX, BAKER) if bank.vault.search_persons(party[1])]
+
+
+async def execute(bank, statement) -> None:
+    await bank.database.write(lambda connection: connection.execute(statement).rowcount)
+
+
+async def test_counterparty_is_kept_as_long_as_the_customer_and_then_both_are_erased(bank):
+    await advance(bank)
+    await pay(bank, ERIKA, MAX)
+    result = await build_run(bank).run()
+    assert (result.erased, result.kept[Obstacle.SHARED]) == (0, 1)
+    await advance(bank)
+    result = await build_run(bank, is_dry_run=True).run()
+    assert (result.erased, list_known(bank)) == (3, [ERIKA, MAX, BAKER])
+    assert iban_identifier(ERIKA[1]) in result.examples
+    await build_run(bank).run()
+    assert ERIKA not in list_known(bank)
+    await advance(bank, GRACE_MS)
+    await build_run(bank).run()
+    assert list_known(bank) == []
+    assert await check_key_consistency(bank.books) == []
+
+
+async def test_active_counterparty_does_not_keep_a_former_customer(bank):
+    await advance(bank)
+    await pay(bank, MAX)
+    for _ in (ERIKA, MAX, BAKER):  # each run reviews the next person
+        await build_run(bank).run(Mock(side_effect=[False, False, True, True]))
+    assert list_known(bank) == [MAX, BAKER]
+
+
+async def protect_erika(bank, protection: str) -> None:
+    vault, write, mark = bank.vault, bank.database.write, iban_identifier(ERIKA[1])
+    holder = bank.checking if protection == "balance" else bank.attester
+    person = vault.get_or_create_person(mark, ledger_account_identifier(holder.account))
+    match protection:
+        case "hold":
+            vault.set_legal_hold(person, "court", 1)
+        case "counterparty's hold":
+            vault.set_legal_hold(*vault.search_persons(BAKER[1]), "court", 1)
+        case "alert":
+            await write(
+                raise_alerts, [NewAlert(AlertSource.RULE, ALDER, "k", "", 1, holder.account)]
+            )
+        case "hit":
+            await write(
+                hits.add_hit, vault, ALDER, hits.ScreenedParty(ERIKA[0], "debtor", mark), (), 1
+            )
+        case "freeze" | "blocked amount":
+            scope = {"holder": holder.account, "whole_customer": False, "by_authority": False}
+            amount = {"add": int(RestrictionFlag.BLOCK_AMOUNT), "asset": "USD", "amount_minor": 5}
+            terms = {"add": int(RestrictionFlag.NO_DEBITS)} if protection == "freeze" else amount
+            bank.change(Restrict, **scope, reference=b"r" * 32, lift=0, **terms)
+        case "directory":
+            row = {"name": ERIKA[0], "iban": ERIKA[1], "account": bank.settlement.account.hex()}
+            rows = [row | {"customer_number": "7"}]
+            await add_payees(bank.books, bank.officer.viewer, rows, 1, gateway_scope=True)
+        case "open message":
+            await execute(bank, update(MESSAGES).values(due_ms=1))
+        case "outbox":
+            await write(add_entries, [OutboxEntry("out", "response", (1).to_bytes(8))], 1)
+
+
+@pytest.mark.parametrize(
+    ("protection", "obstacle"),
+    [
+        ("hold", Obstacle.LEGAL_HOLD),
+        ("counterparty's hold", Obstacle.LEGAL_HOLD),
+        ("alert", Obstacle.COMPLIANCE),
+        ("hit", Obstacle.COMPLIANCE),
+        ("freeze", Obstacle.COMPLIANCE),
+        ("blocked amount", Obstacle.COMPLIANCE),
+        ("balance", Obstacle.BALANCE),
+        ("directory", Obstacle.ACTIVE),
+        ("open message", Obstacle.MESSAGE),
+        ("outbox", Obstacle.MESSAGE),
+    ],
+)
+async def test_protection_keeps_both_parties_of_an_expired_payment(bank, protection, obstacle):
+    await protect_erika(bank, protection)
+    await advance(bank)
+    assert obstacle in (await build_run(bank).run()).kept
+    assert list_known(bank) == [ERIKA, BAKER]
+
+
+async def test_message_is_kept_if_the_ledger_may_lack_its_transaction_id(bank, monkeypatch):
+    text = samples.sample_document("pacs.008.001.08").replace("<UETR>", "<TxId>T</TxId><UETR>")
+    monkeypatch.setattr(samples, "sample_document", lambda _: text)
+    await pay(bank, ERIKA)
+    bank.ledger.raise_level(8)
+    await advance(bank, DAY_MS)
+    await pay(bank, MAX)
+    await advance(bank)
+    await build_run(bank).run()
+    assert list_known(bank) == [ERIKA, BAKER]
+
+
+async def test_wrong_clock_restore_size_and_late_hold_each_prevent_erasure(bank, monkeypatch):
+    early_run = build_run(bank)
+    early_run.now_ms += YEAR_MS
+    await early_run.run()
+    await advance(bank)
+    await execute(bank, insert(RESTORES).values(restored_ms=bank.ledger.now_ms))
+    assert "restored" in (await build_run(bank).run()).paused
+    await advance(bank, GRACE_MS)
+    with monkeypatch.context() as patch:
+        patch.setattr(retention_rules, "RECORDS_MAX", 0)
+        assert Obstacle.TOO_LARGE in (await build_run(bank).run()).kept
+
+    def place_hold_after_its_check(_, vault, ids):
+        vault.set_legal_hold(ids[0], "court", 1)
+
+    assert Obstacle.LEGAL_HOLD in (await build_run(bank, place_hold_after_its_check).run()).kept
+    assert list_known(bank) == [ERIKA, BAKER]
+
+
+async def test_purge_waits_until_due_and_resumes_with_the_same_secret(bank, monkeypatch):
+    monkeypatch.setattr(purge, "WRITER_WAIT_S", 0)
+    monkeypatch.setattr(purge, "is_scrub_quick", lambda _: False)
+    monkeypatch.setattr(bank.vault.keys, "scrub", scrub := Mock())
+    await advance(bank)
+    secrets = bank.vault.get_search_secrets()
+    for retention in build_run(bank), None:
+        await nightly_job.run_nightly_job(bank.books, KINDS, retention, unix_ms())
+    assert (bank.vault.get_search_secrets(), scrub.call_count) == (secrets, 0)
+    due_ms = await bank.database.read(purge.read_purge_due_ms)
+    with monkeypatch.context() as patch:
+        patch.setattr(nightly_job, "STEP_S_MAX", -1)
+        await nightly_job.run_nightly_job(bank.books, KINDS, None, due_ms)
+    new_secret, _ = bank.vault.get_search_secrets()
+    await nightly_job.run_nightly_job(bank.books, KINDS, None, due_ms)
+    assert (bank.vault.get_search_secrets(), scrub.call_count) == ((new_secret,), 1)
+    assert await bank.database.read(purge.read_purge_due_ms) is None
+
+
+async def test_job_starts_once_a_night_and_its_failure_raises_an_alert(bank, monkeypatch):
+    monkeypatch.setattr(nightly_job, "tallystick_command", command := Mock(return_value=["false"]))
+    for day, hour in (1, 2), (1, 3), (1, 3), (2, 3), (3, 4):
+        await nightly_job.start_if_due(
+            bank.books, bank.folder, datetime(2030, 1, day, hour, tzinfo=UTC)
+        )
+    assert command.call_count == 2
+    assert await bank.database.read(list_open_alerts_of_kind, BooksAlertKind.PEOPLE_KEYS)
+    await nightly_job.run_nightly_job(bank.books, KINDS, None, 0)
+    assert not await bank.database.read(list_open_alerts_of_kind, BooksAlertKind.PEOPLE_KEYS)
+    bank.vault.destroy_keys(bank.vault.search_persons(BAKER[1]))
+    with pytest.raises(OperationalError, match="personal-data repair"):
+        await nightly_job.run_nightly_job(bank.books, KINDS, build_run(bank), 0)
