@@ -7,10 +7,11 @@ import asyncio
 import ssl
 import time
 from collections.abc import Sequence
+from functools import cache
 from pathlib import Path
 from secrets import token_bytes
 
-from aiohttp import web
+from aiohttp import ClientSession, web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import structs
@@ -28,7 +29,7 @@ from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Transfer
-from tallystick.services.iso.delivery.peer_client import PATH, GatewayClient
+from tallystick.services.iso.delivery.peer_client import PATH
 from tallystick.services.iso.interbank import bounds
 from tallystick.services.iso.interbank import envelope as wire
 from tallystick.services.iso.interbank.gateway_descriptor import (
@@ -41,6 +42,7 @@ from tallystick.services.iso.interbank.reply_kinds import AWAITS_ANSWER
 from tallystick.services.iso.messages.instant_terms import read_deadline_ms
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.scheduler import POLL_INTERVAL_S_MIN
+from tallystick.wallet.transport.tls import Credentials, create_pinned_tls_context
 
 PER_MESSAGE_S = 0.001
 SUBMIT_INTERVAL_S = 0.1
@@ -61,7 +63,7 @@ class StandIn:
         self._account = self._factory.root(name)
         self._signer = load_root_signer(network, name)
         self._node = NodeClient.for_node(network, network.members[0], name)
-        self._client = GatewayClient()
+        self._client = ClientSession(raise_for_status=True)
         self._port = port
         self._sealing_key = X25519PrivateKey.generate()
         self._signing_key = Ed25519PrivateKey.generate()
@@ -126,7 +128,9 @@ class StandIn:
             body = wire.encrypt_and_sign_envelope(
                 batch, self._descriptor, self._signing_key, gateway
             )
-            response = wire.ANSWER.decode(await self._client.post_envelope(gateway, body))
+            context = _get_client_context(gateway.tls_key_hash)
+            async with self._client.post(gateway.url + PATH, data=body, ssl=context) as answer:
+                response = wire.ANSWER.decode(await answer.read())
             roots.update((reply.id, reply.root) for reply in response.taken)
             if not response.not_taken:
                 return roots
@@ -182,3 +186,8 @@ class StandIn:
         descriptor = structs.replace(descriptor, signatures=(signature,))
         file.write_bytes(encode_descriptor(descriptor))
         return descriptor
+
+
+@cache
+def _get_client_context(key_hash: bytes) -> ssl.SSLContext:
+    return create_pinned_tls_context(key_hash, Credentials())

@@ -140,7 +140,7 @@ class Traffic:
         gateways, stopping = self.bank.gateways, asyncio.Event()
         is_prompt = load.is_incoming and (load.is_instant or load.per_s)
         async with AsyncExitStack() as stack:
-            await stack.enter_async_context(asyncio.timeout(load.seconds + 2 * TIMEOUT_S))
+            await stack.enter_async_context(asyncio.timeout(load.seconds + 5 * TIMEOUT_S))
             size = 0 if load.is_incoming else load.in_flight
             pool = await stack.enter_async_context(open_pool(gateways, size))
             for name, pid in self.bank.pids.items():

@@ -68,6 +68,8 @@ INSERT_ATTEMPTS_MAX: Final = 5
 """How often a batch is checked for duplicates while other instances store the same messages."""
 ABANDONED_MS: Final = 600_000
 """Time without progress after which the messages of a partly read file are deleted."""
+REFUSAL_PAUSE_S: Final = 0.1
+"""Pause between the reads with which an overloaded gateway tells new payments from resends."""
 
 OVERLOADED_TEXT: Final = "The gateway is overloaded and stored none of these messages. Resend them."
 
@@ -149,7 +151,7 @@ class Intake:
         self._zone = zone
         self._lock = asyncio.Lock()
         self._requests = CallBatcher(self.ingest_small_files, SMALL_FILES_MAX, pause_s_max=0.03)
-        self._stored_numbers = SharedLookup(self._find_numbers, SMALL_FILES_MAX, pause_s_max=0.1)
+        self._stored_numbers = SharedLookup(self._find_numbers, SMALL_FILES_MAX, REFUSAL_PAUSE_S)
 
     async def begin(self) -> None:
         """At startup, delete the messages of abandoned files, and index the payment orders that
@@ -184,7 +186,7 @@ class Intake:
 
     async def _is_new_transfer(self, body: bytes) -> bool:
         id_ = guess_payment_id(body)
-        return id_ is not None and not await self._stored_numbers.get_many(list_attempt_ids(id_))
+        return id_ is not None and await self._stored_numbers.get(id_) is None
 
     async def _find_numbers(self, keys: Sequence[bytes]) -> dict[bytes, int]:
         return await self._database.read(message_store.find_numbers, keys)

@@ -22,13 +22,15 @@ class CallBatcher(Generic[Item, Result]):
         process: Callable[[Sequence[Item]], AsyncGenerator[Result | Exception, None]],
         size_max: int,
         pause_s_max: float = 0.0,
+        pause_s_min: float = 0.0,
     ) -> None:
         """`process` yields each item's result or error, in order. If it raises, the rest of its
-        batch gets that error. After a batch, calls collect for twice its duration, up to
-        `pause_s_max`, unless they fill a batch already.
+        batch gets that error. After a batch, calls collect for twice its duration, between
+        `pause_s_min` and `pause_s_max`, unless they fill a batch already.
         """
         self._process = process
         self._size_max = size_max
+        self._pause_s_min = pause_s_min
         self._pause_s_max, self._due_s = pause_s_max, 0.0
         self._waiting = deque[tuple[Item, asyncio.Future[Result]]]()
         self._task: asyncio.Task[None] | None = None
@@ -60,7 +62,8 @@ class CallBatcher(Generic[Item, Result]):
                 for future in futures:
                     future.cancel()
             now_s = time.monotonic()
-            self._due_s = now_s + min(self._pause_s_max, 2 * (now_s - started_s))
+            pause_s = min(self._pause_s_max, 2 * (now_s - started_s))
+            self._due_s = now_s + max(self._pause_s_min, pause_s)
 
 
 class SharedLookup(Generic[Item, Result]):
@@ -70,10 +73,10 @@ class SharedLookup(Generic[Item, Result]):
         self,
         look_up: Callable[[Sequence[Item]], Awaitable[Mapping[Item, Result]]],
         size_max: int,
-        pause_s_max: float = 0.0,
+        pause_s: float = 0.0,
     ) -> None:
         self._look_up = look_up
-        self._batcher = CallBatcher(self._look_up_together, size_max, pause_s_max)
+        self._batcher = CallBatcher(self._look_up_together, size_max, pause_s, pause_s)
 
     async def get(self, key: Item) -> Result | None:
         """Return the value of a key, or None if it has none."""

@@ -57,6 +57,7 @@ def test_benchmark_has_its_released_flags(name, capsys):
         ("sdk --tasks 0", "--tasks: must be at least 1"),
         ("finality --validators 4 33", "--validators: must be at least 1 and at most 32"),
         ("ids --rounds many", "--rounds: invalid number value"),
+        ("many-banks --banks 1", "--banks: must be at least 2"),
         ("--connections 6", "--connections must be a multiple of 4"),
     ],
 )
