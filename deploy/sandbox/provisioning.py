@@ -3,7 +3,7 @@
 import asyncio
 import json
 import secrets
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from itertools import product
 from pathlib import Path
 from typing import Final
@@ -30,7 +30,9 @@ from tallystick.deploy.founding.party_folder import PartyFolder, PartySettings
 from tallystick.deploy.founding.party_launch import ensure_founder_config
 from tallystick.deploy.local_network.network_init import TOKEN_DAYS
 from tallystick.deploy.sandbox import founding, trigger_values
+from tallystick.deploy.sandbox.funding import BACKED_ASSET, open_rtgs
 from tallystick.deploy.sandbox.layout import CENTRAL_BANK, PARTIES, STAFF, Sandbox, SandboxBank
+from tallystick.deploy.sandbox.simulated_rtgs import build_reserve_settings
 from tallystick.network.proofs.governance_records import ACCOUNT_OPENER, SETTLEMENT_ACCOUNT
 from tallystick.network.wire.genesis import Parameters
 from tallystick.server.auth.tokens import Scope
@@ -64,7 +66,7 @@ async def found_network(sandbox: Sandbox, start_nodes: Callable[[], None]) -> No
         observers=(),
         governors=(CENTRAL_BANK,),
         threshold=0,
-        assets=founding.ASSETS,
+        assets=(*founding.ASSETS, f"{BACKED_ASSET}:{sandbox.other.name}"),
     )
     _, charter_file = publish_charter(exchange, charter)
     parties = {name: _create_party(sandbox, name, charter_file) for name in PARTIES}
@@ -141,7 +143,9 @@ def _write_settings(sandbox: Sandbox, bank: SandboxBank, counterparty: SandboxBa
     values = founding.build_bank_settings(bank.name, bank.bic, bank.first_port, keys, limited_ibans)
     values |= {"banks": [counterparty.name], "deliver_to": "https", "instant": True}
     listed_names = [trigger_values.LISTED_NAME, trigger_values.LISTED_IN_SAMPLE_CASE]
+    values["asset"].append(values["asset"][0] | {"code": BACKED_ASSET})
     if bank == sandbox.other:
+        values["reserve"] = build_reserve_settings(BACKED_ASSET, bank.bic, [counterparty.name])
         values["asset"] = [table | _UNATTENDED_LIMITS for table in values["asset"]]
         listed_names = [trigger_values.LISTED_BY_OTHER_BANK]
     founding.write_sanctions_list(bank.folder, listed_names)
@@ -179,8 +183,15 @@ async def fund_accounts(sandbox: Sandbox) -> None:
             _require_settlement(
                 await issuer.issue(account, CUSTOMER_BALANCE, asset, timeout_s=STEP_S_MAX)
             )
-    for bank in own, other:
-        await _add_payees(bank, customers)
+    payees = [{"name": name, "account": account} for name, account in customers.items()]
+    reserve = open_rtgs(sandbox).config
+    route = {
+        "name": f"{BACKED_ASSET} reserve",
+        "account": reserve.account,
+        "bic": reserve.withdrawal_bic,
+    }
+    await _add_payees(own, [*payees, route])
+    await _add_payees(other, payees)
 
 
 async def _open_account(bank: SandboxBank, login: str) -> str:
@@ -206,8 +217,7 @@ async def _open_account(bank: SandboxBank, login: str) -> str:
     return account
 
 
-async def _add_payees(bank: SandboxBank, customers: Mapping[str, str]) -> None:
-    payees = [{"name": name, "account": account} for name, account in customers.items()]
+async def _add_payees(bank: SandboxBank, payees: list[dict[str, str]]) -> None:
     async with Wallet(bank.folder, token=read_token(bank.locate_token(PAYEES_TOKEN))) as wallet:
         result = await wallet.books.payees.add(payees)
     if result.wrong:

@@ -20,6 +20,7 @@ from demos import (
     production_approval,
     production_customers,
     production_day,
+    production_funding,
     production_instant,
     production_sanctions,
 )
@@ -69,6 +70,7 @@ class ProductionDemo(production_day.ProductionDay):
         production.found()
         self.console.print_success(f"validators: {', '.join(consortium.node_owners)}")
         self.set_up_banks()
+        production_funding.fund_banks(self, self.rtgs)
 
     def set_up_banks(self) -> None:
         self.console.begin_chapter(
@@ -78,7 +80,7 @@ class ProductionDemo(production_day.ProductionDay):
         )
         production = self.production
         production.consortium.on_command = self.print_command
-        production.start_banks()
+        self.rtgs = production_funding.start_banks_and_reserve(production)
         production.consortium.on_command = lambda *_: None
         for fallback in production.fallbacks:
             self.console.print_injected_fault(fallback)
@@ -104,6 +106,7 @@ class ProductionDemo(production_day.ProductionDay):
         self.summary["reconciled"] = [bank.name for bank in self.production.banks]
         orders = (order for bank in self.production.banks for order in bank.hub.orders)
         self.summary["orders"] = [asdict(order) | {"deadline": None} for order in orders]
+        production_funding.verify_statement(self, self.rtgs)
         self.check_banks()
 
     def close_day(self) -> None:

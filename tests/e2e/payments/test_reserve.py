@@ -32,7 +32,7 @@ __all__ = ["fix_rtgs_time"]
 
 @pytest.fixture(scope="module", params=mark_long_after(["ordinary", "confidential"], 1))
 def network(request, tmp_path_factory):
-    options = {"members": 1} if request.param == "ordinary" else {"members": 2, "operators": 4}
+    options = {"members": 1} if request.param == "ordinary" else {"operators": 2}
     with run_network(tmp_path_factory.mktemp("reserve"), **options) as network:
         network.start_books()
         yield network

@@ -38,6 +38,8 @@ SUMMARIES = {
     },
     "fraud": {"patterns with one case": 5, "without the service": "held, settled, settled"},
     "production": {
+        "withdrawal": "ACSC",
+        "reserve surplus": 0,
         "payments": {"ACSC": 10},
         "return": "ACSC",
         "recall": "CNCL",

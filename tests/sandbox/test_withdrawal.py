@@ -1,0 +1,27 @@
+"""The user's bank is funded from the simulated RTGS, withdraws, and verifies a statement."""
+
+import json
+from dataclasses import replace
+from pathlib import Path
+
+from localnet.waiting import TIMEOUT_S, wait_until
+from tallystick.deploy.sandbox.funding import open_rtgs
+from tallystick.hub.samples import CREDITOR, DEBTOR, build_sample
+from tests.sandbox.sandbox_process import run_cli
+
+
+def test_bank_is_funded_withdraws_with_a_pacs009_and_verifies_the_statement(sandbox):
+    options, rtgs = ("--folder", sandbox.folder, "--json"), open_rtgs(sandbox)
+    run_cli("sandbox", "fund", "many", *options, exit_code=1)
+    run_cli("sandbox", "fund", "900.00", *options)
+    withdrawal = build_sample(
+        "pacs.009", DEBTOR, replace(CREDITOR, bic="BANKFRPPRSV"), "200", "CHF"
+    )
+    status = sandbox.own.connect_hub().wait_for_status(withdrawal, TIMEOUT_S)
+    assert status.status == "ACSC", status.xml
+    wait_until(lambda: rtgs.read_state().balance_minor == 700_00, "the RTGS paid nothing")
+    path = Path(json.loads(run_cli("sandbox", "close-day", *options))["statement"])
+    wait_until(path.exists, "no statement was published")
+    genesis = sandbox.own.folder / "genesis.json"
+    totals = json.loads(run_cli("reserve", "verify", path, "--genesis", genesis, "--json"))
+    assert totals["supply_minor"] == totals["closing_minor"] == 700_00
