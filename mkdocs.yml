@@ -96,6 +96,7 @@ nav:
       - operations/monitoring.md
       - operations/backup-and-recovery.md
       - operations/capacity.md
+      - operations/screening.md
       - operations/run-a-node.md
       - operations/kubernetes.md
       - operations/external-services.md
@@ -131,6 +132,7 @@ nav:
       - reference/wire-formats.md
       - reference/benchmarks.md
       - reference/fraud-model-evaluation.md
+      - reference/name-matching.md
       - reference/history-files.md
       - reference/compatibility.md
   - Internals:

@@ -188,6 +188,8 @@ def status(
     problem = screening_status.describe_problem(unix_ms())
     lists = list(map(_list_version_to_json, versions))
     hit_counts = ", ".join(f"{count:,} {state}" for state, count in screening_status.hits.items())
+    if dormant_count := screening_status.dormant_count:
+        hit_counts += f" ({dormant_count:,} of the open ones wait for their party's next payment)"
     print_result(
         as_json,
         {
@@ -302,7 +304,10 @@ def reopen(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False) -
     No payment of any bank in this database is clear until its lists are imported again.
     """
     _run_for_bank(config, bank, lambda books, _, settings: reopen_cleared_hits(books, settings))
-    message = "Cleared hits are open again. `tallystick compliance check` lists what is waiting."
+    message = (
+        "Cleared hits are open again, and reach the officers with their party's next payment. "
+        "`tallystick compliance check` lists what is waiting."
+    )
     print_result(as_json, {"reopened": True}, message)
 
 

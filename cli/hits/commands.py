@@ -9,6 +9,8 @@ from typing import Annotated, Final
 import typer
 
 from tallystick.cli.command_groups import top_level_group
+from tallystick.cli.hits import batches
+from tallystick.cli.hits.options import ID_DISPLAY_DIGITS, Reason, load_reviewer_key
 from tallystick.cli.wallet_support.options import Holder, Json, Reader
 from tallystick.cli.wallet_support.output import (
     EXIT_NOT_FINAL,
@@ -22,14 +24,11 @@ from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.wire.money import format_amount
 from tallystick.network.wire.text_checks import plain
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.approvals import Signer
 from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 from tallystick.wallet.core.screening_statements import compute_change_id
 from tallystick.wallet.errors import BadFile, DecisionUnknown, NotFound, WalletError
 from tallystick.wallet.history.screening_hits import HitState, ScreeningHit, StoppedPayment
 
-ID_DISPLAY_DIGITS: Final = 12
-"""Number of hex digits of a hit's id that tables show."""
 ID_PREFIX_MIN: Final = 6
 """Shortest accepted prefix of an id, so that a typing error does not select another hit."""
 _CONSEQUENCES: Final = {
@@ -44,9 +43,6 @@ app = top_level_group("hits")
 Case = Annotated[int, typer.Argument(min=1, max=999_999_999, help="The case's number.")]
 Hit = Annotated[str, typer.Argument(help="The hit's id, as shown by `tallystick hits list`.")]
 ChangeId = Annotated[str, typer.Argument(help="The id that `tallystick hits changes` shows.")]
-Reason = Annotated[
-    str, typer.Option("--reason", help="Your reason, which is kept in the case's history.")
-]
 Reverse = Annotated[
     bool, typer.Option("--reverse", help="Reverse an earlier decision on this hit.")
 ]
@@ -162,6 +158,11 @@ def confirm(
     )
 
 
+app.command("queue")(batches.show_queue)
+app.command("clear-batch")(batches.clear_batch)
+app.command("confirm-batch")(batches.confirm_batch)
+
+
 @app.command("return")
 def return_(
     case: Case,
@@ -205,7 +206,9 @@ def changes(*, reader: Reader, json: Json = False) -> None:
     lines = []
     for change in waiting:
         lines += [f"{change.id}  signed by {', '.join(change.signed_by) or 'no reviewer yet'}"]
-        lines += [f"  {text}" for text in (change.statement, *change.names)]
+        entries = [f"removed: {text}" for text in change.removals]
+        entries += [f"corrected: {text}" for text in change.corrections]
+        lines += [f"  {text}" for text in (change.statement, *(entries or change.names))]
     text = "\n".join(map(escape_controls, lines)) or "no change is waiting"
     show_result(json, {"changes": waiting}, text)
 
@@ -227,7 +230,7 @@ def _decide_change(options: WalletOptions, text: str, *, is_approval: bool, json
         for change in await wallet.books.hits.list_changes():
             if compute_change_id(change.statement) == text.strip().lower():
                 typer.echo(escape_controls(change.statement), err=True)
-                wallet.signer = _load_reviewer_key(options) if is_approval else None
+                wallet.signer = load_reviewer_key(options) if is_approval else None
                 return await wallet.books.hits.decide_change(change, approve=is_approval)
         raise NotFound(f"no change {text!r} is waiting", hint="Run `tallystick hits changes`.")
 
@@ -240,13 +243,6 @@ def _decide_change(options: WalletOptions, text: str, *, is_approval: bool, json
     show_result(json, {"state": state}, f"The change is {state}. {next_step}")
 
 
-def _load_reviewer_key(options: WalletOptions) -> Signer:
-    own_keystore = options.folder / "wallets" / f"{options.name}.keystore.json"
-    if not (options.keystore or (options.name and own_keystore.exists())):
-        raise BadFile("this decision must be signed", hint="Pass your own key with --keystore.")
-    return options.load_signer()
-
-
 def _decide_payment(
     reader: WalletOptions, target: tuple[int, str, str], reason: str, *, is_return: bool, json: bool
 ) -> None:
@@ -256,7 +252,7 @@ def _decide_payment(
     async def submit_decision(wallet: Wallet) -> StoppedPayment:
         hit = await _find_hit(wallet, case, hit_id)
         payment = _find_payment(hit, reference)
-        wallet.signer = _load_reviewer_key(reader) if hit.statements else None
+        wallet.signer = load_reviewer_key(reader) if hit.statements else None
         hits = wallet.books.hits
         await (hits.return_payment if is_return else hits.waive_step)(hit, payment, reason)
         try:
@@ -324,7 +320,7 @@ def _decide_hit(
                 hint="Nothing was changed. Pass --reverse to reverse that decision.",
             )
         if state == "cleared":
-            wallet.signer = _load_reviewer_key(reader) if target.statements else None
+            wallet.signer = load_reviewer_key(reader) if target.statements else None
             await hits.clear(target, reason)
         else:
             await hits.confirm(target, reason, no_freeze_reason=no_freeze_reason)

@@ -81,6 +81,10 @@ class ScreeningSettings:
     """With `four_eyes`: how many list entries, at most 100, imports may remove or alter between two
     signed removals. Two reviewers sign this number.
     """
+    instant_exempt_lists: tuple[str, ...] = ()
+    """With `four_eyes`: the lists against which the payer and the payee of an instant payment are
+    not screened, as under Article 5d of Regulation (EU) 260/2012. Two reviewers sign this.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -441,6 +445,11 @@ class SettingsFile:
                 )
         if settings.four_eyes and not settings.screening.dual_clearing:
             self.report("screening.dual_clearing", "cannot be false while four_eyes is true")
+        for name in settings.screening.instant_exempt_lists:
+            if not settings.four_eyes:
+                self.report("screening.instant_exempt_lists", "requires four_eyes = true")
+            elif name not in settings.lists:
+                self.report("screening.instant_exempt_lists", f"{name!r} is not in [lists]")
         if not 0 <= settings.screening.removal_allowance <= REMOVAL_ALLOWANCE_MAX:
             self.report("screening.removal_allowance", f"must be 0 to {REMOVAL_ALLOWANCE_MAX}")
 

@@ -3,6 +3,7 @@
 It runs last, when the ledger has the reviewers of `bank.toml`, which takes the root keys.
 """
 
+from collections.abc import Sequence
 from os import urandom
 from typing import Final
 
@@ -18,6 +19,7 @@ from tallystick.services.compliance.screening.lists import list_versions
 from tallystick.services.compliance.screening.policy import (
     Acceptance,
     Appointment,
+    Exemption,
     Policy,
     Settings,
     Start,
@@ -57,13 +59,20 @@ async def plan_signed_screening(store: Store) -> list[Change]:
         description = "Record the stricter screening settings."
         if policy.needs_signatures(settings):
             description = f"Ask two reviewers to sign: {policy.build_statement(settings)}"
+    exemption = Exemption(sorted(set(context.settings.screening.instant_exempt_lists)))
+    if settings.four_eyes and exemption.lists != list(policy.exempt_lists):
+        step = "Screen instant payments against more lists."
+        if policy.needs_signatures(exemption):
+            names = ", ".join(exemption.lists)
+            step = f"Ask two reviewers to exempt instant payments from these lists: {names}."
+        description = f"{description} {step}".strip()
 
     async def apply() -> None:
         if not policy.length:
             await check_migration_allowed(store.database, store.config.migrate_at_start)
             await store.prepare()
         new_pin = await store.database.write_durably(
-            update_log, store.vault, context.bank, *_read_targets(context)
+            update_log, store.vault, context.bank, *_read_targets(context), exemption.lists
         )
         if new_pin != pin:
             text, values = read_text_and_values(path)
@@ -84,6 +93,7 @@ def update_log(
     settings: Settings,
     reviewers: dict[str, bytes],
     pin: str,
+    exempt_lists: Sequence[str] = (),
 ) -> str:
     """Make or propose the missing changes, and return the entry to pin."""
     policy = signed_log.lock_policy(connection, bank)
@@ -109,16 +119,18 @@ def update_log(
     if policy.needs_acceptance:
         signed_log.request_change(connection, bank, Acceptance())
         return pin
-    if settings == policy.settings:
-        signed_log.withdraw_proposal(connection, bank, get_subject(settings))
-    else:
-        signed_log.request_change(connection, bank, settings)
+    exemption, signed_exemption = Exemption(list(exempt_lists)), Exemption([*policy.exempt_lists])
+    for target, current in (exemption, signed_exemption), (settings, policy.settings):
+        if target == current:
+            signed_log.withdraw_proposal(connection, bank, get_subject(target))
+        else:
+            signed_log.request_change(connection, bank, target)
     return next(reversed(signed_log.read_policy(connection, bank).pins), "")
 
 
 def _is_lost(policy: Policy, pin: str, reviewers: dict[str, bytes]) -> bool:
     if pin and policy.replaces == pin:
-        return not policy.last_signed.keys() <= set(reviewers.values())
+        return policy.has_other_signer(reviewers.values())
     return bool(policy.find_trust_error(pin, reviewers.values()))
 
 

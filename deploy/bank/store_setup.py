@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapp
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from operator import attrgetter
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -52,7 +53,7 @@ T = TypeVar("T")
 
 _SETTINGS_BY_FEATURE_LEVEL: Final = {
     1: ("four_eyes", "instant", "payment_id", "schedule_orders", "structured_addresses"),
-    2: ("safe_refunds",),
+    2: ("safe_refunds", "screening.instant_exempt_lists"),
 }
 """The settings that a running instance below each level would disregard."""
 
@@ -149,8 +150,9 @@ async def _report_disregarded_settings(context: SetupContext, database: Database
     problem = "cannot be set while a service runs an earlier release; upgrade it first"
     for level, names in _SETTINGS_BY_FEATURE_LEVEL.items():
         if await database.write(is_earlier_release_connected, level):
-            for name in filter(partial(getattr, context.settings), names):
-                context.file.report(name, problem)
+            for name in names:
+                if attrgetter(name)(context.settings):
+                    context.file.report(name, problem)
 
 
 def _try_opening(context: SetupContext, config: BooksConfig) -> Database | None:
@@ -255,10 +257,8 @@ async def _plan_import(
         if date and current.is_newer_than(date, unix_ms()):
             context.warn(f"The list {name} in force is newer than its file, and was kept.")
             return []
-        retaining = await store.read(list_import.find_lists_with_retained_entries, set[str]())
-        if problem := list_import.describe_list_regression(
-            current, content, unix_ms(), name in retaining
-        ):
+        check = list_import.describe_list_regression
+        if problem := await store.database.read(check, current, content, unix_ms()):
             raise OperationalError(
                 f"{problem}; download it again, or use `tallystick fraud screening import --force`"
             )

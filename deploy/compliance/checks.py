@@ -193,7 +193,7 @@ class _BankChecks:
         if not has_embargo_list:
             remedy = f"tallystick fraud screening embargo COUNTRIES {bank_options}"
             yield warning_finding("embargoes", "No country is embargoed.", remedy)
-        if open_count := status.hits["open"]:
+        if open_count := status.hits["open"] - status.dormant_count:
             message = f"Hits that await a decision: {open_count:,}."
             yield warning_finding("hits", message, "tallystick hits list --token-file FILE")
 

@@ -30,7 +30,7 @@ MODULES: Final = (
 
 DOCUMENTED_ATTRIBUTES: Final = {"Wallet": ("account", "books", "network", "signer")}
 """Classes whose other attributes are the SDK's own components, which applications do not need."""
-DOCUMENTED_MEMBERS: Final = {"BooksClient": ("hits", "note_references", "payees")}
+DOCUMENTED_MEMBERS: Final = {"BooksClient": ("hit_batches", "hits", "note_references", "payees")}
 """Classes whose other members exist to implement the methods of `Wallet`."""
 DESCRIBED_ELSEWHERE: Final = {"RejectReason": "[Reason codes](reason-codes.md) lists the values."}
 

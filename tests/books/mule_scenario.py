@@ -70,11 +70,11 @@ class MuleScenario:
         return NewAlert(**fields | overrides)
 
     def store_sanctions_hit(
-        self, connection: Connection, vault: Vault, account: bytes | None
+        self, connection: Connection, vault: Vault, account: bytes | None, matches=()
     ) -> bytes:
         """Store a hit on the payee of the held payment, with its alert. Return the hit's id."""
         party, now_ms = ScreenedParty(LISTED_NAME, "payee"), self.fake_ledger.now_ms
-        hit = add_hit(connection, vault, ALDER, party, (), now_ms)
+        hit = add_hit(connection, vault, ALDER, party, matches, now_ms)
         details = AlertDetails(
             ("The name matches an alias of the entry, except for one letter",),
             (("Listed name", "VELKAS, Dorian"), ("Entry", "Example list 4711"), ("Born", "1971")),

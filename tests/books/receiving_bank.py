@@ -135,9 +135,9 @@ class ReceivingBank:
         )
         self.run(self.database.write(add_requests, self.vault, list(requests.values())))
 
-    def receive(self, debtor: str, payee: AccountHolder | None = None) -> Incoming:
+    def receive(self, debtor: str, payee: AccountHolder | None = None, edit=str) -> Incoming:
         """Receive a message and its money, and let the services act."""
-        incoming = self.announce(debtor, payee)
+        incoming = self.announce(debtor, payee, edit)
         self.screen()
         self.scenario.seal("received", incoming.raw)
         self.work()

@@ -12,6 +12,7 @@ from playwright.sync_api import expect
 
 from localnet.network import BOOKS
 from localnet.payment_hub import Status
+from localnet.waiting import wait_until
 from tests.e2e.browser import DESKTOP, browser, chromium
 from tests.production.cases import hold_back, read_blocked_minor, wait_for_case, wait_until_blocked
 
@@ -117,8 +118,10 @@ def test_officers_clear_one_sanctions_hit_and_seize_the_money_of_another(product
     omar.sign(unlocks=True)
     bank.hub.wait_for_incoming(order)
     wait_until_blocked(bank, blocked_minor)
-    olga.open_case(hit.case)
-    olga.close_case(hit.case, "False positive")
+    outcome = wait_until(
+        lambda: olga.person.fetch(f"/v1/cases/{hit.case}")["outcome"], "the case is still open"
+    )
+    assert outcome == "false_positive"
 
     order, hit = hold_back(other, bank, "520.00")
     seized_minor = fetch_seized_minor(bank)

@@ -235,6 +235,8 @@ BOOKS_API = {
     "PUT /v1/notices/{place}/verdict": allow(DISPOSITION_WRITERS) | allow({"other bank"}, 404),
     **for_routes(allow(OFFICERS), "GET /v1/cases", "GET /v1/case-exports/{table}"),
     "POST /v1/cases": allow(OWN_OFFICERS),
+    "GET /v1/hits": allow(OFFICERS),
+    "POST /v1/hits": allow(OFFICERS, 400),
     "GET /v1/screening-changes": allow(OFFICERS),
     "POST /v1/screening-changes": allow(OFFICERS, 400),
     **for_routes(
@@ -333,6 +335,8 @@ PAGES = {
         "POST /waiting/{digest}/send",
     ),
     **for_routes(allow(OFFICERS), "GET /cases", "GET /case-exports/{table}"),
+    "GET /hits": allow(OFFICERS),
+    "POST /hits": allow(OFFICERS, 400),
     "GET /customers": allow(OFFICERS),
     "GET /customers/{customer}": OWN_CASE,
     "POST /customers/{customer}": OWN_CASE | allow(OWN_OFFICERS, 400),

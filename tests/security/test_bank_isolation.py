@@ -116,6 +116,8 @@ NEVER_SUCCEEDS = {
         "POST /v1/approvals",
         "POST /v1/approvals/{approval}/decline",
         "POST /v1/approvals/{approval}/signatures",
+        "POST /hits",
+        "POST /v1/hits",
         "POST /v1/limits/replay",
         "POST /v1/payees",
         "POST /v1/screening-changes",
@@ -246,6 +248,9 @@ def list_values(history: History, troubled: History) -> dict[str, Sequence[objec
         "state": ["all"],
         "source": ["rule"],
         "outcome": ["fraud"],
+        "sort": ["name"],
+        "offset": ["0"],
+        "ids": ["00" * 6],
         "action": ["view"],
         "scope": ["instance"],
     }

@@ -4,6 +4,7 @@ A statement says in words what is decided, and ends with a reference that makes 
 at one bank (`services.compliance.screening.policy`).
 """
 
+from collections.abc import Iterable
 from operator import itemgetter
 from typing import Any, Final
 
@@ -25,6 +26,17 @@ _SENTENCES: Final = {
 def describe_action(action: str, target: str) -> str:
     """Return the first sentence of a statement on a hit's id or a payment's digest, in hex."""
     return _SENTENCES[action].format(target[:12])
+
+
+def parse_cleared_hit(sentence: str) -> str:
+    """Return the start of the id that the sentence of a clearance names."""
+    return sentence.removesuffix(".").rpartition(" ")[2]
+
+
+def describe_batch(sentences: Iterable[str]) -> str:
+    """Return the text of a statement that makes several decisions, without its reference."""
+    ordered = sorted(sentences)
+    return f"Batch of {len(ordered)}: {' '.join(ordered)}"
 
 
 def compute_statement_digest(statement: str) -> TxDigest:

@@ -28,6 +28,7 @@ from tallystick.wallet.history.entries import (
 )
 from tallystick.wallet.history.event_stream import BooksEventStream
 from tallystick.wallet.history.held_payments import CaseAnswer
+from tallystick.wallet.history.hit_batches import HitBatches
 from tallystick.wallet.history.incoming import Incoming, stream_incoming, stream_path
 from tallystick.wallet.history.limit_replay import LimitReplay, request_replay
 from tallystick.wallet.history.payees import Payees
@@ -98,6 +99,8 @@ class BooksClient:
         """
         self.hits = ScreeningHits(self._endpoints)
         """The sanctions screening hits in the bank's compliance cases."""
+        self.hit_batches = HitBatches(self.hits)
+        """The open sanctions hits, for sorting and for deciding several at once."""
         self.control_history = ControlHistory(self._endpoints)
         self._checker = checker
         self.orders = PaymentRequestCache()

@@ -120,6 +120,10 @@ class ScreeningChange(Struct, frozen=True):
     signed_by: tuple[str, ...]
     names: tuple[str, ...]
     """Every listed name and identifier that the change removes or alters."""
+    removals: tuple[str, ...] = ()
+    """The entries that would no longer be listed."""
+    corrections: tuple[str, ...] = ()
+    """The entries that stay listed, with other names, details or ids."""
 
 
 class _Changes(Struct, frozen=True):

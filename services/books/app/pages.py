@@ -17,6 +17,7 @@ from tallystick.services.books.compliance import overview as compliance
 from tallystick.services.books.compliance.cases import access_log_pages as access_log
 from tallystick.services.books.compliance.cases import blocked_amount_pages as blocked_amounts
 from tallystick.services.books.compliance.cases import customer_pages as customers
+from tallystick.services.books.compliance.cases import hit_pages as hits
 from tallystick.services.books.compliance.cases import pages as cases
 from tallystick.services.books.compliance.controls import list_pages as control_lists
 from tallystick.services.books.compliance.controls import pages as account_controls
@@ -118,6 +119,7 @@ PAGES: Final[tuple[Page, ...]] = (
     *control_lists.PAGES,
     *account_controls.PAGES,
     *cases.PAGES,
+    *hits.PAGES,
     *customers.PAGES,
     *blocked_amounts.PAGES,
     *access_log.PAGES,

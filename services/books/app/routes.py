@@ -120,6 +120,9 @@ _QUERY: Final[Mapping[str, str | tuple[str, ...]]] = {
     "user": "^.{1,160}$",
     "action": "^(sign_in|view|export|change|decision|erasure)$",
     "cursor": "^[0-9]{1,15}(-[0-9]{1,15})?$",
+    "sort": "^(oldest|weakest|strongest|name|entry)$",
+    "offset": _NUMBER,
+    "ids": "^[0-9a-fA-F]{12,32}(,[0-9a-fA-F]{12,32}){0,99}$",
     "head": "^[0-9]{1,15}:[0-9a-fA-F]{64}$",
 }
 

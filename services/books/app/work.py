@@ -151,19 +151,19 @@ class _WorkFinder:
         open_cases = select(cases.number).where(
             cases.bank == bank,
             cases.closed_ms.is_(None),
-            alerts.bank == bank,
+            alerts.bank + 0 == bank,
             alerts.case_number == cases.number,
         )
         for table, column in ((HITS, "person"), (STOPPED, "digest")):
             approver = table.c.first_approver
-            query = open_cases.where(table.c.bank == bank, table.c[column] == alerts[column])
+            query = open_cases.where(table.c.bank + 0 == bank, table.c[column] == alerts[column])
             query = query.where(approver.is_not(None), approver.not_in(self._pseudonyms))
             yield from snapshot.connection.scalars(query)
         blocks = snapshot.tables.controls.restrictions
         query = open_cases.where(
             BLOCKED.c.digest == alerts.digest,
             HITS.c.id == BLOCKED.c.hit,
-            HITS.c.state == "cleared",
+            HITS.c.state.not_in(("open", "confirmed")),
             blocks.c.subject == BLOCKED.c.payer,
             blocks.c.reference == BLOCKED.c.digest,
             blocks.c.amount_minor > 0,

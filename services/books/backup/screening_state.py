@@ -20,7 +20,7 @@ from sqlalchemy import Connection, Select, Table, delete, insert, inspect, selec
 from tallystick.common.clock import unix_ms
 from tallystick.services.compliance.alerts import AlertSource
 from tallystick.services.compliance.restores.reopening import reopen_decisions
-from tallystick.services.compliance.screening.hits import update_settings
+from tallystick.services.compliance.screening.hits import ANY_ACCOUNT, update_hit, update_settings
 from tallystick.services.compliance.screening.lists import (
     ListVersion,
     activate_list,
@@ -133,6 +133,7 @@ def merge_screening_state(
         if (freeze_state := hit.get("freeze_state")) in ("due", "done"):
             uncleared_hit = update(HITS).filter_by(id=hit["id"]).where(HITS.c.state != "cleared")
             connection.execute(uncleared_hit.values(freeze_state=freeze_state))
+    _keep_account_stops(connection, old_state.hits)
     for bank in old_state.dual_clearing_banks:
         update_settings(connection, bank, dual_clearing=True)
     _keep_later_logs(connection, old_state.log)
@@ -142,6 +143,15 @@ def merge_screening_state(
     return PreservedScreening(
         list_count, hit_count, bool(list_versions(connection)), reopened_count
     )
+
+
+def _keep_account_stops(connection: Connection, hits: _Rows) -> None:
+    """Keep the freezes and stops that the backup's hits have caused at the gateway since."""
+    for hit in hits:
+        if hit["state"] != "cleared" and hit["account"] == ANY_ACCOUNT:
+            update_hit(connection, hit["id"], account=ANY_ACCOUNT)
+        if hit["state"] != "cleared" and hit.get("stops_debtor"):
+            update_hit(connection, hit["id"], stops_debtor=True)
 
 
 def _keep_later_logs(connection: Connection, rows: _Rows) -> None:
@@ -166,7 +176,7 @@ def _reopen_later_hits(connection: Connection, vault: Vault, old_state: Screenin
     unerased_people = vault.filter_not_erased(
         row["person"] for row in (*old_state.hits, *old_state.alerts)
     )
-    reset_fields = {"state": "open", "decided_ms": None, "first_approver": None}
+    reset_fields = {"state": "open", "decided_ms": None, "first_approver": None, "is_dormant": None}
     hits = [{**hit, **reset_fields} for hit in old_state.hits if hit["person"] in unerased_people]
     added_count = _insert_missing_rows(connection, HITS, ("id",), hits)
     hit_ids = {hit["id"] for hit in hits}

@@ -14,6 +14,7 @@ from sqlalchemy import Connection, Row, select
 from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.text_checks import plain
 from tallystick.services.compliance.cases import hit_decisions, payment_decisions
+from tallystick.services.compliance.cases.closing import was_closed_by_service
 from tallystick.services.compliance.cases.customer_queries import require_customer
 from tallystick.services.compliance.cases.filing import DEADLINE_MS, find_open_case
 from tallystick.services.compliance.cases.queries import UNASSIGNED, require_case
@@ -92,7 +93,7 @@ async def open_case(
 
     If the customer already has an open case, the reason is added to it as a note.
     """
-    text = _require_text(reason, "a reason for opening the case")
+    text = require_text(reason, "a reason for opening the case")
     account = None if len(customer) == ID_BYTES else customer
 
     def read_customer_accounts(snapshot: ReadSnapshot) -> tuple[bytes, ...]:
@@ -140,35 +141,34 @@ async def change_case(
     no_freeze_reason = _validate_freeze_choice(change)
     if no_freeze_reason or event.kind in (EventKind.HIT_CLEARED, *_PAYMENT_EVENTS.values()):
         hit_decisions.require_named_officer(await books.load_banks(), officer)
-    accounts: tuple[bytes, ...] = ()
-    payment = None
+    accounts = await books.run_query(_read_case_accounts, key)
+    payment, is_hub_customer = None, False
     if event.kind is EventKind.DECIDED:
         await books.run_query(hit_decisions.require_freezes_applied, vault, key)
         await books.run_query(payment_decisions.require_payments_enforced, key)
     elif change.action in _PAYMENT_EVENTS:
         payment = await books.run_query(payment_decisions.read_alert_payment, key, event.alert)
-    elif event.kind is EventKind.REOPENED:
-        accounts = await books.run_query(_read_case_accounts, key)
+    elif event.kind is EventKind.HIT_CONFIRMED:
+        query = hit_decisions.is_alert_on_hub_customer
+        is_hub_customer = await books.run_query(query, vault, key, event.alert)
 
     def apply_change(connection: Connection) -> int:
         lock_access_log_head(connection, key.bank)
-        case = require_case(connection, key)
+        case = _prepare_case(connection, vault, key, event, accounts)
         events, signed = [event], (change.signature, officer.name)
-        if event.kind is EventKind.REOPENED:
-            if case.closed_ms is None:
-                raise bad_field_error("The case is already open.")
-            _require_no_other_case(connection, case, accounts)
-        elif case.closed_ms is not None and event.kind is not EventKind.NOTE:
-            raise bad_field_error("The case is closed. Reopen it first.")
         if event.kind is EventKind.DECIDED:
             _require_no_new_alert(connection, key, change.version)
             hit_decisions.require_hits_decided(connection, vault, key, CaseOutcome(event.value))
         elif payment is not None:
             events = [payment_decisions.decide_payment(connection, payment, event, *signed)]
         elif event.alert:
-            events = hit_decisions.decide_hit(
-                connection, vault, key, event, no_freeze_reason, *signed
-            )
+            hit = hit_decisions.require_alert_hit(connection, vault, key, event.alert)
+            decision = connection, key.bank, hit, event
+            if event.kind is EventKind.HIT_CLEARED:
+                events = [hit_decisions.approve_clearance(*decision, *signed)]
+            else:
+                freeze = is_hub_customer, no_freeze_reason
+                events = hit_decisions.apply_confirmation(*decision, *freeze)
         else:
             _require_event_capacity(case)
         for new_event in events:
@@ -178,13 +178,35 @@ async def change_case(
     return await books.database.write_durably(apply_change)
 
 
+def _prepare_case(
+    connection: Connection, vault: Vault, key: CaseKey, event: NewEvent, accounts: Sequence[bytes]
+) -> Row[Any]:
+    """Return a case whose state allows an event. One that closed by itself accepts any event,
+    because the officer or their program may not expect it to have closed.
+    """
+    case = require_case(connection, key)
+    if event.kind is EventKind.REOPENED:
+        if case.closed_ms is None:
+            raise bad_field_error("The case is already open.")
+        _require_no_other_case(connection, case, accounts)
+    elif case.closed_ms is not None and event.kind is not EventKind.NOTE:
+        if not was_closed_by_service(connection, key):
+            raise bad_field_error("The case is closed. Reopen it first.")
+        if event.kind is not EventKind.DECIDED:
+            deadline = str(event.time_ms + DEADLINE_MS)
+            reopening = NewEvent(EventKind.REOPENED, event.time_ms, event.author, deadline)
+            append_event(connection, vault, key, reopening)
+            return require_case(connection, key)
+    return case
+
+
 def _validate_freeze_choice(change: CaseChange) -> str:
     """Return the reason not to freeze a confirmed customer's accounts, or "" to freeze them."""
     if change.no_freeze_reason is None:
         return ""
     if change.action is not CaseAction.CONFIRM_HIT:
         raise bad_field_error("A reason not to freeze applies only when you confirm a hit.")
-    return _require_text(change.no_freeze_reason, "a reason for not freezing the accounts")
+    return require_text(change.no_freeze_reason, "a reason for not freezing the accounts")
 
 
 def _read_case_accounts(snapshot: ReadSnapshot, key: CaseKey) -> tuple[bytes, ...]:
@@ -197,7 +219,7 @@ def _build_event(vault: Vault, officer: Officer, change: CaseChange, now_ms: int
     event = NewEvent(EventKind.NOTE, now_ms, pseudonymize_subject(vault, officer.name))
     match change.action:
         case CaseAction.NOTE:
-            return replace(event, text=_require_text(change.text, "a note"))
+            return replace(event, text=require_text(change.text, "a note"))
         case CaseAction.ASSIGN:
             text = _normalize_text(change.text)
             owner = change.owner.strip()
@@ -213,15 +235,15 @@ def _build_event(vault: Vault, officer: Officer, change: CaseChange, now_ms: int
                 raise bad_field_error(
                     "The deadline must be in the future, and at most a year from now."
                 )
-            text = _require_text(change.text, "a reason for changing the deadline")
+            text = require_text(change.text, "a reason for changing the deadline")
             return replace(event, kind=EventKind.DEADLINE, value=str(deadline_ms), text=text)
         case CaseAction.DECIDE:
             if change.outcome is None:
                 raise bad_field_error("Choose an outcome for the case.")
-            text = _require_text(change.text, "a reason for the decision")
+            text = require_text(change.text, "a reason for the decision")
             return replace(event, kind=EventKind.DECIDED, value=change.outcome.value, text=text)
         case CaseAction.REOPEN:
-            text = _require_text(change.text, "a reason for reopening")
+            text = require_text(change.text, "a reason for reopening")
             return replace(
                 event, kind=EventKind.REOPENED, value=str(now_ms + DEADLINE_MS), text=text
             )
@@ -230,12 +252,12 @@ def _build_event(vault: Vault, officer: Officer, change: CaseChange, now_ms: int
                 raise bad_field_error("Specify the id of the sanctions alert.")
             is_cleared = change.action is CaseAction.CLEAR_HIT
             kind = EventKind.HIT_CLEARED if is_cleared else EventKind.HIT_CONFIRMED
-            text = _require_text(change.text, "a reason for the decision on the hit")
+            text = require_text(change.text, "a reason for the decision on the hit")
             return replace(event, kind=kind, alert=change.alert, text=text)
         case CaseAction.RETURN_PAYMENT | CaseAction.WAIVE_STEP:
             if not change.alert:
                 raise bad_field_error("Specify the id of the payment's alert.")
-            text = _require_text(change.text, "a reason for the decision on the payment")
+            text = require_text(change.text, "a reason for the decision on the payment")
             kind = _PAYMENT_EVENTS[change.action]
             return replace(event, kind=kind, alert=change.alert, text=text)
         case _:
@@ -279,7 +301,7 @@ def _normalize_text(text: str) -> str:
     return text
 
 
-def _require_text(text: str, description: str) -> str:
+def require_text(text: str, description: str) -> str:
     if not plain(text := _normalize_text(text)).strip():
         raise bad_field_error(f"Enter {description}.")
     return text

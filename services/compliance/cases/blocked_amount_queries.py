@@ -24,7 +24,7 @@ from tallystick.services.compliance.restrictions import (
     find_active_restrictions,
     list_active_restrictions,
 )
-from tallystick.services.compliance.screening.hits import HitState, NextStep
+from tallystick.services.compliance.screening.hits import HitState, NextStep, has_bank
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.database.queries.filters import LIMIT_MAX
 from tallystick.services.database.queries.name_lookup import lookup_account_bank
@@ -123,13 +123,13 @@ def list_case_blocked_amounts(
     return [
         amount
         for account in case.hit_accounts
-        for amount in _list_candidate_amounts(snapshot, viewer, account, hit_ids)
+        for amount in list_candidate_amounts(snapshot, viewer, account, hit_ids)
         if amount.hit in hit_ids
         and (states.get(amount.restriction.reference.hex()), amount.step) not in lifted_steps
     ]
 
 
-def _list_candidate_amounts(
+def list_candidate_amounts(
     snapshot: ReadSnapshot, viewer: Viewer, account: bytes, hit_ids: Collection[str]
 ) -> list[BlockedAmount]:
     """Return an account's blocked amounts, but on a bank's own only those of the hits' payments."""
@@ -208,7 +208,7 @@ def _load_claims(
     hits_query = select(
         HITS.c.id, HITS.c.state, *BLOCKED.c["digest", "asset", "amount_minor"]
     ).join(HITS, BLOCKED.c.hit == HITS.c.id)
-    hits_query = hits_query.where(HITS.c.bank == bank, BLOCKED.c.payer == account)
+    hits_query = hits_query.where(has_bank(bank), BLOCKED.c.payer == account)
     if not is_shared:
         hits_query = hits_query.where(BLOCKED.c.digest == restriction.reference)
     hits_by_digest: dict[bytes, list[Any]] = defaultdict(list)

@@ -21,6 +21,7 @@ from tallystick.services.compliance.alerts import (
     alert_id,
     raise_alerts,
 )
+from tallystick.services.compliance.cases.closing import close_cleared_cases
 from tallystick.services.compliance.cases.queries import CASE_ALERTS_MAX
 from tallystick.services.compliance.cases.store import (
     CaseKey,
@@ -82,7 +83,7 @@ async def file_alerts(books: Books, now_ms: int, batches_max: int = 1_000) -> in
 
 
 async def run_alert_filing_loop(books: Books) -> None:
-    """File new alerts until cancelled, and write new access log heads to the service's log.
+    """File new alerts, close cleared cases and log new access log heads, until cancelled.
 
     A head that is stored outside the database shows whether the access log was rewritten later.
     """
@@ -94,6 +95,7 @@ async def run_alert_filing_loop(books: Books) -> None:
         await changes.wait(interval_s=INTERVAL_S)
         try:
             await file_alerts(books, unix_ms())
+            await close_cleared_cases(books, unix_ms())
             rows = await books.database.read(
                 lambda connection: connection.execute(heads_query).all()
             )
@@ -116,7 +118,7 @@ def find_open_case(
 ) -> Row[Any] | None:
     """Return the newest open case of these accounts' customer, or without any, of the person."""
     is_same = CASES.c.account.in_(accounts) if accounts else CASES.c.person == (person or b"")
-    customer_cases = select(CASES).where(is_same, CASES.c.bank == bank)
+    customer_cases = select(CASES).where(is_same, CASES.c.bank + 0 == bank)
     query = customer_cases.where(CASES.c.closed_ms.is_(None)).order_by(CASES.c.number.desc())
     return connection.execute(query.limit(1)).first()
 

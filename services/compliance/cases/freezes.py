@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
@@ -15,10 +16,12 @@ from tallystick.services.compliance.screening.freeze_scope import list_covered_l
 from tallystick.services.compliance.screening.hits import (
     ANY_ACCOUNT,
     Hit,
+    has_bank,
     list_uncleared_hits,
     load_hits,
 )
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.database.queries.customer_names import find_customer_name
 from tallystick.services.database.queries.filters import LIMIT_MAX
 from tallystick.services.database.queries.name_lookup import load_parties_by_account
 from tallystick.services.database.queries.versions import ControlQuery
@@ -62,6 +65,22 @@ def list_accounts_to_freeze(
     return sorted(account for account, party in parties.items() if party.participant == bank)
 
 
+def is_hub_customer(snapshot: ReadSnapshot, vault: Vault, bank: int, hit: Hit) -> bool:
+    """Return whether a hit's party is the bank's customer, and only the gateway can freeze them."""
+    if hit.is_freeze:
+        return True
+    party = hit.party
+    if not (party.name and party.has_account) or party.account is not None:
+        return False
+    if list_accounts_to_freeze(snapshot, vault, bank, hit):
+        return False
+    if snapshot.connection.scalar(select(HITS.c.stops_debtor).filter_by(id=hit.id)):
+        return True
+    if party.role == "customer" or (party.is_own and party.role == "debtor"):
+        return True
+    return find_customer_name(replace(snapshot, vault=vault), bank, hit.person) is not None
+
+
 def list_unfrozen_accounts(
     snapshot: ReadSnapshot, bank: int, accounts: Iterable[bytes]
 ) -> list[bytes]:
@@ -85,7 +104,7 @@ def read_credit_freezes(snapshot: ReadSnapshot, bank: int) -> dict[bytes, int]:
 
 def list_due_freezes(connection: Connection, vault: Vault, bank: int) -> list[Hit]:
     """Return the bank's hits whose freeze must still be applied or lifted on the ledger."""
-    query = select(HITS.c.id).where(HITS.c.bank == bank, IS_DUE)
+    query = select(HITS.c.id).where(has_bank(bank), IS_DUE)
     ids = connection.scalars(query).all()
     return load_hits(connection, vault, bank, ids) if ids else []
 

@@ -12,6 +12,7 @@ from tallystick.services.compliance.cases import freezes
 from tallystick.services.compliance.cases.store import CaseKey, EventKind, NewEvent
 from tallystick.services.compliance.cases.views import CaseOutcome
 from tallystick.services.compliance.screening.hits import (
+    ANY_ACCOUNT,
     FROZEN_CUSTOMER,
     Hit,
     clear_hit,
@@ -19,10 +20,11 @@ from tallystick.services.compliance.screening.hits import (
     load_hits,
     record_first_approval,
     requires_dual_approval_to_clear,
+    update_hit,
 )
 from tallystick.services.compliance.screening.releases import (
     build_clearance,
-    revoke_unused_releases,
+    revoke_hit_releases,
 )
 from tallystick.services.compliance.screening.signed_log import (
     add_signature,
@@ -46,22 +48,34 @@ def require_named_officer(banks: Banks, officer: Officer) -> None:
         )
 
 
-def decide_hit(
-    connection: Connection,
-    vault: Vault,
-    key: CaseKey,
-    event: NewEvent,
-    no_freeze_reason: str,
-    signature: str,
-    user: str,
-) -> list[NewEvent]:
-    """Clear or confirm the hit of the event's alert, and return the events to append."""
-    hit = _load_case_hits(connection, vault, key).get(event.alert)
-    if hit is None:
+def require_alert_hit(connection: Connection, vault: Vault, key: CaseKey, alert: str) -> Hit:
+    """Return the hit of one of a case's alerts, or raise `Refused(NOT_FOUND)`."""
+    if (hit := load_case_hits(connection, vault, key).get(alert)) is None:
         raise Refused(RejectReason.NOT_FOUND, f"Case {key.number} has no such sanctions hit.")
-    if event.kind is EventKind.HIT_CLEARED:
-        return [_approve_hit_clearance(connection, key.bank, hit, event, signature, user)]
+    return hit
+
+
+def is_alert_on_hub_customer(
+    snapshot: ReadSnapshot, vault: Vault, key: CaseKey, alert: str
+) -> bool:
+    """Return whether confirming an alert's hit freezes its party at the gateway."""
+    hit = load_case_hits(snapshot.connection, vault, key).get(alert)
+    return hit is not None and freezes.is_hub_customer(snapshot, vault, key.bank, hit)
+
+
+def apply_confirmation(
+    connection: Connection,
+    bank: int,
+    hit: Hit,
+    event: NewEvent,
+    is_hub_customer: bool,
+    no_freeze_reason: str = "",
+) -> list[NewEvent]:
+    """Confirm a hit, and return the events to append."""
     should_freeze = not no_freeze_reason
+    is_listed_customer = is_hub_customer and hit.party.role != FROZEN_CUSTOMER
+    if not should_freeze and is_listed_customer and hit.is_freeze and hit.state != "cleared":
+        raise bad_field_error("The customer is already frozen. Only clearing the hit lifts that.")
     if not should_freeze and hit.freeze_state == "done":
         raise bad_field_error("The accounts are already frozen. Lift that on their controls page.")
     # Confirming a customer again repeats a completed freeze, for example for a newer account.
@@ -71,10 +85,13 @@ def decide_hit(
     )
     target_states = ("due", "done") if should_freeze else ("declined",)
     is_repeated = hit.state == "confirmed" and hit.freeze_state in target_states
-    if is_repeated and not (may_freeze_again or hit.first_approver):
+    lacks_freeze = should_freeze and is_hub_customer and not hit.is_freeze
+    if is_repeated and not (may_freeze_again or lacks_freeze or hit.first_approver):
         raise bad_field_error("The hit is already confirmed.")
-    confirm_hit(connection, key.bank, hit.id.hex(), event.time_ms, freeze=should_freeze)
-    revoke_unused_releases(connection, key.bank, build_clearance(hit).sentence)
+    confirm_hit(connection, bank, hit.id.hex(), event.time_ms, freeze=should_freeze)
+    if is_listed_customer:
+        update_hit(connection, hit.id, account=ANY_ACCOUNT if should_freeze else None)
+    revoke_hit_releases(connection, bank, hit)
     if should_freeze:
         return [event]
     return [event, replace(event, kind=EventKind.FREEZE_DECLINED, text=no_freeze_reason)]
@@ -84,7 +101,7 @@ def require_hits_decided(
     connection: Connection, vault: Vault, key: CaseKey, outcome: CaseOutcome
 ) -> None:
     """Refuse to close a case that has an undecided hit, or whose hits contradict the outcome."""
-    states = {hit.state for hit in _load_case_hits(connection, vault, key).values()}
+    states = {hit.state for hit in load_case_hits(connection, vault, key).values()}
     if "open" in states:
         raise bad_field_error("Clear or confirm every sanctions hit before you close the case.")
     if outcome is CaseOutcome.SANCTIONS_MATCH and "confirmed" not in states:
@@ -95,7 +112,7 @@ def require_hits_decided(
 
 def require_freezes_applied(snapshot: ReadSnapshot, vault: Vault, key: CaseKey) -> None:
     """Refuse to close a case while a customer's freeze is neither applied nor declined."""
-    hits = {hit.id: hit for hit in _load_case_hits(snapshot.connection, vault, key).values()}
+    hits = {hit.id: hit for hit in load_case_hits(snapshot.connection, vault, key).values()}
     for hit in hits.values():
         code = hit.freeze_refusal
         refusal = f" The ledger refused it. {describe_reason_code(code)}" if code else ""
@@ -116,9 +133,10 @@ def require_freezes_applied(snapshot: ReadSnapshot, vault: Vault, key: CaseKey) 
                 )
 
 
-def _approve_hit_clearance(
+def approve_clearance(
     connection: Connection, bank: int, hit: Hit, event: NewEvent, signature: str, user: str
 ) -> NewEvent:
+    """Record one officer's approval to clear a hit, and return the event to append."""
     if hit.state == "cleared":
         raise bad_field_error("The hit is already cleared.")
     is_approved = True
@@ -135,11 +153,17 @@ def _approve_hit_clearance(
     if not is_approved:
         record_first_approval(connection, hit.id, event.author or "")
         return replace(event, kind=EventKind.CLEAR_APPROVED)
-    clear_hit(connection, bank, hit.id.hex(), event.time_ms)
+    apply_clearance(connection, bank, hit, event.time_ms)
     return event
 
 
-def _load_case_hits(connection: Connection, vault: Vault, key: CaseKey) -> dict[str, Hit]:
+def apply_clearance(connection: Connection, bank: int, hit: Hit, now_ms: int) -> None:
+    """Clear a hit that has all its approvals, and have `closing` look at its cases."""
+    clear_hit(connection, bank, hit.id.hex(), now_ms)
+    update_hit(connection, hit.id, closing_due_ms=0)
+
+
+def load_case_hits(connection: Connection, vault: Vault, key: CaseKey) -> dict[str, Hit]:
     """Return a case's sanctions hits by alert id, omitting erased ones."""
     case_filter = ALERTS.c.bank == key.bank, ALERTS.c.case_number == key.number
     rows = connection.execute(

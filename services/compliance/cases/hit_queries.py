@@ -2,13 +2,14 @@
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
-from sqlalchemy import Row, select
+from sqlalchemy import Connection, Row, select
 
 from tallystick.common.errors import require_present
 from tallystick.network.wire.transactions import Seize
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
+from tallystick.services.compliance.alerts import alert_id, decrypt_alert_details
 from tallystick.services.compliance.cases import freezes
 from tallystick.services.compliance.cases.views import (
     AlertView,
@@ -22,9 +23,43 @@ from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.queries.name_lookup import load_assets_by_code
 from tallystick.services.database.queries.periods import get_block_time_ms
 from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.alerts import ALERTS
+from tallystick.services.database.tables.cases import CASES
+from tallystick.services.database.tables.controls import reference_end
 from tallystick.services.database.tables.screening import BLOCKED
 from tallystick.services.personal_data.authors import resolve_pseudonyms
+from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.batches import batched
+
+
+class OpenAlert(NamedTuple):
+    """An alert of a hit, in an open case."""
+
+    id: str
+    case_number: int | None
+    """None until the alert is filed."""
+
+
+def find_open_alerts(
+    connection: Connection, vault: Vault, bank: int, hits: Sequence[Hit]
+) -> dict[bytes, list[OpenAlert]]:
+    """Return the alerts of these hits that are in no closed case, oldest first, by hit id."""
+    people = {bytes(hit.person) for hit in hits}
+    people = people.union(*vault.find_linked_ids(people).values())
+    is_case = (CASES.c.bank == ALERTS.c.bank) & (CASES.c.number == ALERTS.c.case_number)
+    query = select(ALERTS).outerjoin(CASES, is_case)
+    query = query.where(ALERTS.c.bank + 0 == bank, CASES.c.closed_ms.is_(None))
+    rows = [
+        row
+        for batch in batched(people)
+        for row in connection.execute(query.where(ALERTS.c.person.in_(batch)))
+    ]
+    rows.sort(key=lambda row: row.number)
+    alerts: dict[bytes, list[OpenAlert]] = {hit.id: [] for hit in hits}
+    for row, details in zip(rows, decrypt_alert_details(vault, rows), strict=True):
+        if details is not None and (hit_id := bytes.fromhex(details.hit)) in alerts:
+            alerts[hit_id].append(OpenAlert(alert_id(row.key), row.case_number))
+    return alerts
 
 
 def build_hit_views(
@@ -58,6 +93,8 @@ def build_hit_views(
                 unfrozen=tuple(freezes.list_unfrozen_accounts(snapshot, bank, accounts)),
                 freeze_state=hit.freeze_state,
                 freeze_refusal=hit.freeze_refusal,
+                is_hub_customer=freezes.is_hub_customer(snapshot, vault, bank, hit),
+                is_frozen_at_gateway=hit.is_freeze and hit.state != "cleared",
             )
         )
     return tuple(views)
@@ -73,11 +110,16 @@ def list_ledger_events(
         query = select(BLOCKED.c.digest).where(BLOCKED.c.hit.in_(batch))
         references.update(snapshot.connection.scalars(query))
     table = snapshot.tables.controls.restrictions
-    changes_query = select(table).filter_by(bank=bank, by_authority=False)
+    changes_query = select(table).filter_by(by_authority=False).where(table.c.bank + 0 == bank)
     rows = [
         row
         for batch in batched(references)
-        for row in snapshot.connection.execute(changes_query.where(table.c.reference.in_(batch)))
+        for row in snapshot.connection.execute(
+            changes_query.where(
+                reference_end(table).in_([reference[-8:] for reference in batch]),
+                table.c.reference.in_(batch),
+            )
+        )
     ]
     assets = load_assets_by_code(snapshot, (row.asset for row in rows))
     events = []

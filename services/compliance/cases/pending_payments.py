@@ -16,7 +16,7 @@ from sqlalchemy import ColumnElement, Row, Select, or_, select, union_all
 from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.wire.transactions import Instruction
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
-from tallystick.services.compliance.screening.hits import HitState, load_hits
+from tallystick.services.compliance.screening.hits import HitState, has_bank, load_hits
 from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.queries.pauses import load_pauses
 from tallystick.services.database.queries.periods import get_block_time_ms
@@ -200,8 +200,7 @@ def _build_hit_queries(tables: Tables, bank: int) -> tuple[Select[Any], ...]:
         by_account = pending_legs.join(accounts, accounts.c.number == party)
         queries.append(by_account.join(HITS, HITS.c.id == accounts.c.hit))
     columns = waits.digest, waits.position, HITS.c.id, HITS.c.state, HITS.c.decided_ms
-    is_own = HITS.c.bank + 0 == bank  # with that index, SQLite would visit every hit of the bank
-    return tuple(query.where(is_own).with_only_columns(*columns) for query in queries)
+    return tuple(query.where(has_bank(bank)).with_only_columns(*columns) for query in queries)
 
 
 def _select_hit_accounts(tables: Tables, bank: int) -> Any:
@@ -211,7 +210,7 @@ def _select_hit_accounts(tables: Tables, bank: int) -> Any:
     own_link = links.alias("own_link")
     other_link = links.alias("other_link")
     hits = select(HITS.c.id.label("hit"), accounts.c.number).select_from(HITS)
-    hits = hits.where(HITS.c.bank == bank)
+    hits = hits.where(HITS.c.bank == bank, HITS.c.account > b"")  # most have no account
     is_same_customer: ColumnElement[bool] = (other_link.c.bank == bank) & (
         other_link.c.customer == own_link.c.customer
     )

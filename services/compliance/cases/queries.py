@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from sqlalchemy import ColumnElement, Connection, Row, Select, func, or_, select, tuple_
+from sqlalchemy import ColumnElement, Connection, Row, Select, func, or_, select, tuple_, union
 
 from tallystick.common.errors import require_present
 from tallystick.network.wire.errors import Refused, bad_request_error
@@ -25,6 +25,10 @@ from tallystick.services.compliance.alerts import (
 )
 from tallystick.services.compliance.cases.hit_queries import build_hit_views, list_ledger_events
 from tallystick.services.compliance.cases.money_flow import compute_money_flow
+from tallystick.services.compliance.cases.related_cases import (
+    select_customer_cases,
+    select_subject_cases,
+)
 from tallystick.services.compliance.cases.stopped_payment_queries import build_payment_views
 from tallystick.services.compliance.cases.store import (
     CaseKey,
@@ -121,8 +125,9 @@ def list_cases(snapshot: ReadSnapshot, officer: Officer, query: CaseQuery, now_m
         cases.bank == officer.bank, *_build_filter_conditions(snapshot, query, now_ms)
     )
     if query.customer is not None:
-        is_related = _build_customer_condition(snapshot, officer.bank, [query.customer])
-        statement = statement.where(is_related | (cases.account == query.customer))
+        related = select_customer_cases(snapshot, officer.bank, [query.customer])
+        own = select_subject_cases(officer.bank, [query.customer], ())
+        statement = statement.where(cases.number.in_(union(own, *related)))
     total = snapshot.connection.scalar(statement.with_only_columns(func.count(cases.number))) or 0
     if query.cursor:
         if (cursor := _CURSOR_PATTERN.fullmatch(query.cursor)) is None:
@@ -155,7 +160,9 @@ def load_case_file(snapshot: ReadSnapshot, officer: Officer, number: int) -> Cas
     key = CaseKey(officer.bank, number)
     connection = snapshot.connection
     case = require_case(connection, key)
-    bank_alerts = select(ALERTS).where(ALERTS.c.bank == key.bank).order_by(ALERTS.c.number.desc())
+    bank_alerts = (
+        select(ALERTS).where(ALERTS.c.bank + 0 == key.bank).order_by(ALERTS.c.number.desc())
+    )
     rows = connection.execute(bank_alerts.where(ALERTS.c.case_number == number)).all()
     alerts = sorted(
         build_alert_views(snapshot, officer, rows),
@@ -164,13 +171,15 @@ def load_case_file(snapshot: ReadSnapshot, officer: Officer, number: int) -> Cas
     accounts = _list_case_accounts(snapshot, case, alerts)
     hits = build_hit_views(snapshot, key.bank, alerts)
     (summary,) = build_case_summaries(snapshot, officer, [case])
-    is_same = CASES.c.account.in_(accounts) if accounts else CASES.c.person == case.person
+    own = select_subject_cases(key.bank, accounts, () if accounts else [case.person])
     keys = [named.id for named in summary.customers[:FLOWS_MAX]]
     others = select(CASES).where(CASES.c.bank == key.bank, CASES.c.number != number)
     others = others.order_by(CASES.c.number.desc()).limit(RELATED_MAX)
     other_cases, customer_cases = (
-        build_case_summaries(snapshot, officer, connection.execute(others.where(condition)).all())
-        for condition in (is_same, is_same | _build_customer_condition(snapshot, key.bank, keys))
+        build_case_summaries(
+            snapshot, officer, connection.execute(others.where(CASES.c.number.in_(numbers))).all()
+        )
+        for numbers in (own, union(own, *select_customer_cases(snapshot, key.bank, keys)))
     )
     other_case_alerts = bank_alerts.where(
         ALERTS.c.case_number.in_([row.number for row in customer_cases])
@@ -201,22 +210,6 @@ def load_case_file(snapshot: ReadSnapshot, officer: Officer, number: int) -> Cas
         hits=hits,
         ledger_events=list_ledger_events(snapshot, key.bank, [hit.id for hit in hits]),
         stopped_payments=build_payment_views(snapshot, key),
-    )
-
-
-def _build_customer_condition(
-    snapshot: ReadSnapshot, bank: int, keys: Sequence[bytes]
-) -> ColumnElement[bool]:
-    """Select the cases about these customers, or about a party in their payments."""
-    owners = [load_customer(snapshot, bank, key) for key in keys]
-    people = [person for owner in owners for person in owner.people]
-    alerted = select(ALERTS.c.case_number).where(
-        ALERTS.c.customer.in_(people), ALERTS.c.bank == bank
-    )
-    return or_(
-        CASES.c.account.in_([account for owner in owners for account in owner.accounts]),
-        CASES.c.person.in_(people),
-        CASES.c.number.in_(alerted),
     )
 
 
@@ -262,7 +255,7 @@ def _load_case_customers(
     pooled = list_pooled_accounts(snapshot, bank)
     people = {row.number: [row.person] for row in rows if row.account is None}
     pairs = ALERTS.c.case_number, ALERTS.c.customer
-    query = select(*pairs).where(ALERTS.c.bank == bank, ALERTS.c.case_number.in_(people))
+    query = select(*pairs).where(ALERTS.c.bank + 0 == bank, ALERTS.c.case_number.in_(people))
     query = query.group_by(*pairs).order_by(func.min(ALERTS.c.number))
     for number, person in snapshot.connection.execute(query):
         people[number].append(person)
@@ -296,7 +289,7 @@ def _load_first_alerts(
     snapshot: ReadSnapshot, bank: int, numbers: list[int]
 ) -> dict[int, AlertDetails]:
     first_alerts = select(func.min(ALERTS.c.number)).group_by(ALERTS.c.case_number)
-    first_alerts = first_alerts.where(ALERTS.c.bank == bank, ALERTS.c.case_number.in_(numbers))
+    first_alerts = first_alerts.where(ALERTS.c.bank + 0 == bank, ALERTS.c.case_number.in_(numbers))
     rows = snapshot.connection.execute(
         select(ALERTS).where(ALERTS.c.number.in_(first_alerts))
     ).all()
@@ -315,7 +308,7 @@ def build_case_summaries(
     case_numbers = [row.number for row in rows]
     count_query = (
         select(*group_columns, func.count())
-        .where(ALERTS.c.bank == officer.bank, ALERTS.c.case_number.in_(case_numbers))
+        .where(ALERTS.c.bank + 0 == officer.bank, ALERTS.c.case_number.in_(case_numbers))
         .group_by(*group_columns)
         .order_by(ALERTS.c.source.desc(), func.count().desc(), ALERTS.c.title)
     )

@@ -10,6 +10,10 @@ from tallystick.network.wire.errors import bad_field_error
 from tallystick.services.compliance.cases.views import CaseFile
 from tallystick.services.compliance.screening import releases, signed_log
 from tallystick.services.compliance.screening.hits import load_hits
+from tallystick.services.compliance.screening.list_differences import (
+    ListDifferences,
+    describe_differences,
+)
 from tallystick.services.compliance.screening.policy import (
     Delisting,
     Revocation,
@@ -32,6 +36,10 @@ class WaitingChange(NamedTuple):
     signed_by: list[str]
     names: list[str]
     """Every listed name and identifier that the change removes or alters."""
+    removals: list[str]
+    """The entries that would no longer be listed."""
+    corrections: list[str]
+    """The entries that stay listed, with other names, details or ids."""
 
 
 def list_case_statements(snapshot: ReadSnapshot, bank: int, case: CaseFile) -> list[str]:
@@ -52,15 +60,15 @@ def list_case_statements(snapshot: ReadSnapshot, bank: int, case: CaseFile) -> l
 
 def list_changes(connection: Connection, bank: int) -> list[WaitingChange]:
     """Return the changes of lists and settings that wait for signatures."""
-    return [
-        WaitingChange(
-            id=change_id,
-            statement=statement,
-            signed_by=signed_by,
-            names=format_marks(change.marks or ()) if isinstance(change, Delisting) else [],
-        )
-        for change_id, statement, signed_by, change in signed_log.list_proposals(connection, bank)
-    ]
+    policy, changes = signed_log.read_policy(connection, bank), []
+    for change_id, statement, signed_by, change in signed_log.list_proposals(connection, bank):
+        names, differences = [], ListDifferences([], [])
+        if isinstance(change, Delisting) and change.marks:
+            names = format_marks(change.marks)
+            listed = policy.lists.get(change.name, frozenset())
+            differences = describe_differences(listed, change.marks)
+        changes.append(WaitingChange(change_id, statement, signed_by, names, *differences))
+    return changes
 
 
 async def decide_change(

@@ -182,6 +182,9 @@ class HitView:
     freeze_state: FreezeState | None
     freeze_refusal: str | None = None
     """The reason code of the last freeze or unfreeze request that the ledger rejected."""
+    is_hub_customer: bool = False
+    """Whether confirming it freezes the party at the gateway."""
+    is_frozen_at_gateway: bool = False
 
 
 @dataclass(frozen=True, slots=True)

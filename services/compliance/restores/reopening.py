@@ -3,12 +3,13 @@
 from typing import Final
 
 from msgspec import structs
-from sqlalchemy import Connection, case, delete, func, insert, select, update
+from sqlalchemy import Connection, delete, func, insert, select, update
 
-from tallystick.services.compliance.cases.unlisted_hits import UNAPPLIED, raise_hit_alert
-from tallystick.services.compliance.screening.hits import RESCREEN_MESSAGES, load_hits
+from tallystick.services.compliance.restores.dormant_hits import reopen_cleared_hits
+from tallystick.services.compliance.screening.hits import IS_ACTIVE, RESCREEN_MESSAGES
 from tallystick.services.compliance.screening.lists import mark_lists_for_reimport
 from tallystick.services.compliance.screening.releases import void_signatures
+from tallystick.services.compliance.screening.stopped_payments import FINAL_STATES
 from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.database.store.approvals import decrypt_approvals, save_approvals
 from tallystick.services.database.tables.cases import HEADS
@@ -20,9 +21,6 @@ from tallystick.services.sql.changes import Topic, announce, change_rows
 
 APPROVAL_WARNING: Final = (
     "The database was restored, and a decline may have been lost. Ask the other approvers first."
-)
-_HIT_WARNING: Final = (
-    "This hit was cleared, but the database was restored, and a later decision may have been lost."
 )
 
 
@@ -46,30 +44,22 @@ def reopen_decisions(connection: Connection, vault: Vault, now_ms: int) -> None:
     mark_lists_for_reimport(connection)
     change_rows(connection, Topic.SCREENED, RESCREEN_MESSAGES)
     connection.execute(update(REQUESTS).filter_by(commitment=None).values(is_screened=False))
-    connection.execute(update(HITS).values(first_approver=None))
+    connection.execute(
+        update(HITS).where(HITS.c.first_approver.is_not(None)).values(first_approver=None)
+    )
     for bank in connection.scalars(select(HITS.c.bank).distinct()).all():
-        _reopen_cleared_hits(connection, vault, bank, now_ms)
-    connection.execute(update(STOPPED).values(due_ms=0, approved_action=None, first_approver=None))
+        reopen_cleared_hits(connection, vault, bank, now_ms)
+    active_digests = (
+        select(BLOCKED.c.digest).join(HITS, HITS.c.id == BLOCKED.c.hit).where(IS_ACTIVE)
+    )
+    is_affected = STOPPED.c.state.not_in(FINAL_STATES) | STOPPED.c.digest.in_(active_digests)
+    payments = update(STOPPED).where(is_affected)
+    connection.execute(payments.values(due_ms=0, approved_action=None, first_approver=None))
     is_returning = STOPPED.c.state.in_(("returning", "return_due", "return_sent"))
     connection.execute(update(STOPPED).where(is_returning).values(state="held"))
     void_signatures(connection)
     _restart_open_approvals(connection, vault, now_ms)
     announce(connection, Topic.RECORDS)
-
-
-def _reopen_cleared_hits(connection: Connection, vault: Vault, bank: int, now_ms: int) -> None:
-    ids = connection.scalars(select(HITS.c.id).filter_by(bank=bank, state="cleared")).all()
-    hits = load_hits(connection, vault, bank, ids)
-    unerased_people = vault.filter_not_erased(hit.person for hit in hits)
-    held_digests = select(STOPPED.c.digest).filter_by(state="held")
-    held = set(connection.scalars(select(BLOCKED.c.hit).where(BLOCKED.c.digest.in_(held_digests))))
-    freeze_state = case((HITS.c.freeze_state == "lift", "done"))  # which keeps the freeze
-    reopening = update(HITS).values(state="open", freeze_state=freeze_state)
-    for hit in hits:
-        if hit.person in unerased_people and (hit.party.role != UNAPPLIED or hit.id in held):
-            connection.execute(reopening.filter_by(id=hit.id))
-            title = "Reopened after a restore"
-            raise_hit_alert(connection, vault, bank, hit, title, _HIT_WARNING, now_ms)
 
 
 def _restart_open_approvals(connection: Connection, vault: Vault, now_ms: int) -> None:

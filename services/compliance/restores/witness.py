@@ -6,7 +6,6 @@ failover that loses no entry therefore stops no payment.
 """
 
 from contextlib import suppress
-from datetime import UTC, datetime
 from pathlib import Path
 
 import msgspec
@@ -18,13 +17,14 @@ from sqlalchemy.exc import DBAPIError
 from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
-from tallystick.services.compliance.cases.unlisted_hits import raise_hit_alert
 from tallystick.services.compliance.restores import reopening
-from tallystick.services.compliance.screening.hits import ANY_ACCOUNT, ScreenedParty, add_hit
-from tallystick.services.compliance.screening.lists import LOST_FREEZE
+from tallystick.services.compliance.restores.account_stops import (
+    AccountStop,
+    read_account_stops,
+    reinstate_stops,
+)
 from tallystick.services.database.tables.cases import ACCESS_LOG, HEADS
 from tallystick.services.database.tables.restores import IDENTITY
-from tallystick.services.database.tables.screening import HITS
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.changes import Topic
 from tallystick.services.sql.connections import Database, PostgresDatabase, write_when_reachable
@@ -36,8 +36,8 @@ class _SeenState(msgspec.Struct, frozen=True):
     restored_ms: int = 0
     heads: frozenset[tuple[int, int, bytes]] = frozenset()
     """The institution, number and hash of each access log's last entry."""
-    freezes: frozenset[tuple[bytes, int, int]] = frozenset()
-    """The hit id, bank and time of each freeze of a hub's customer, which the ledger lacks."""
+    freezes: frozenset[AccountStop] = frozenset()
+    debtors: frozenset[AccountStop] = frozenset()
 
 
 class RestoreWitness:
@@ -79,7 +79,9 @@ class RestoreWitness:
         is_other_server = self._checks_server and self._has_server_changed(connection)
         if has_lost or is_other_server or restored_ms < seen.restored_ms:
             reopening.lock_decisions(connection)
-            has_lost_freezes = self._report_lost_freezes(connection, seen)
+            has_lost_freezes = reinstate_stops(
+                connection, self._vault, seen.freezes, seen.debtors, unix_ms()
+            )
             is_known = reopening.read_restored_ms(connection) > seen.restored_ms
             if has_lost_freezes or is_other_server or not is_known:
                 log.error("the database has gone back in time; run `tallystick bank check`")
@@ -87,14 +89,11 @@ class RestoreWitness:
                 reopening.reopen_decisions(connection, self._vault, self.restored_ms)
                 return  # the loss is forgotten only once a later check finds this committed
         if self._seen is None or (restored_ms, heads) != (seen.restored_ms, seen.heads):
-            query = select(*HITS.c["id", "bank", "found_ms"]).where(HITS.c.state != "cleared")
-            freezes = connection.execute(
-                query.where(HITS.c.account.in_((ANY_ACCOUNT, LOST_FREEZE)))
-            )
+            stops = read_account_stops(connection)
             if self._seen not in (None, seen):  # a concurrent check may have read a later state
                 self.check(connection)
             else:
-                self._remember(_SeenState(restored_ms, heads, frozenset(map(tuple, freezes))))
+                self._remember(_SeenState(restored_ms, heads, *stops))
 
     def _remember(self, state: _SeenState) -> None:
         self._seen = state
@@ -103,20 +102,6 @@ class RestoreWitness:
             write_output(self._path, msgspec.json.encode(state), private=True)
         except OSError as error:
             log.debug("cannot save the heads of the access logs", why=str(error))
-
-    def _report_lost_freezes(self, connection: Connection, seen: _SeenState) -> bool:
-        """Open a hit in place of each lost freeze, and return whether there was one."""
-        stored_ids = set(connection.scalars(select(HITS.c.id)))
-        lost_freezes = [freeze for freeze in seen.freezes if freeze[0] not in stored_ids]
-        for hit_id, bank, frozen_ms in lost_freezes:
-            name = f"Customer frozen at {datetime.fromtimestamp(frozen_ms / 1_000, UTC):%F %T} UTC"
-            party = ScreenedParty(name, "lost freeze")
-            hit = add_hit(connection, self._vault, bank, party, (), frozen_ms, hit_id)
-            connection.execute(HITS.update().filter_by(id=hit_id).values(account=LOST_FREEZE))
-            reason = "Freeze the customer again, clear this hit, and then import the lists."
-            title = "Freeze lost in a restore"
-            raise_hit_alert(connection, self._vault, bank, hit, title, reason, unix_ms())
-        return bool(lost_freezes)
 
     def _has_server_changed(self, connection: Connection) -> bool:
         """Return whether the tables were loaded from a dump, or whether a standby or a base backup

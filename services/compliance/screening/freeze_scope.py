@@ -10,7 +10,7 @@ from typing import Final
 
 from sqlalchemy import Connection, select
 
-from tallystick.services.compliance.screening.hits import ANY_ACCOUNT, FROZEN_CUSTOMER, Hit
+from tallystick.services.compliance.screening.hits import ANY_ACCOUNT, Hit
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.personal_data.account_links import LinkedIds
 from tallystick.services.personal_data.holdings import HoldingGraph
@@ -56,7 +56,7 @@ def list_covered_ledger_accounts(
     connection: Connection, vault: Vault, bank: int, freeze: Hit
 ) -> set[bytes]:
     """Return the ledger accounts of the customer whom a freeze covers. Other hits have none."""
-    if freeze.party.role != FROZEN_CUSTOMER:
+    if not freeze.is_freeze:
         return set()
     return list_holder_ledger_accounts(connection, vault, bank, freeze.person, freeze.found_ms)
 

@@ -1,7 +1,7 @@
 """Stores sanctions screening hits and the reviewer's decisions on them.
 
-A hit is one party's name with the list entries that it matched. A decision covers exactly that
-party, that name and those versions of the entries. Anything else is a new hit.
+A hit is one party's name with the list entries that it matched. `fraud.screening.decision_scope`
+says which other matches a decision on it covers.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -10,7 +10,17 @@ from typing import Final, Literal, NamedTuple
 
 import msgspec
 from msgspec import Struct
-from sqlalchemy import ColumnElement, Connection, bindparam, case, func, insert, select, update
+from sqlalchemy import (
+    ColumnElement,
+    Connection,
+    bindparam,
+    case,
+    func,
+    insert,
+    inspect,
+    select,
+    update,
+)
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
@@ -25,7 +35,12 @@ from tallystick.services.database.store.access_log import (
     lock_access_log_head,
 )
 from tallystick.services.database.tables.screening import BLOCKED, HITS, REQUESTS, SETTINGS, STOPPED
-from tallystick.services.personal_data.identifiers import fold_text, name_identifier
+from tallystick.services.personal_data.identifiers import (
+    ACCOUNT,
+    NUMBER_MARK,
+    fold_text,
+    name_identifier,
+)
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched
 from tallystick.services.sql.changes import Topic, announce, change_rows
@@ -43,7 +58,11 @@ FROZEN_CUSTOMER: Final = "frozen customer"
 the marks of all the customer's accounts.
 """
 ANY_ACCOUNT: Final = b""
-"""The `account` column of such a hit, by which it is read with the hits on a batch's accounts."""
+"""The `account` column of a hit that freezes a customer at the gateway unless it is cleared. Such a
+hit is read with the hits on a batch's accounts.
+"""
+IS_ACTIVE: Final = HITS.c.state.in_(("open", "confirmed")) & HITS.c.is_dormant.is_(None)
+"""Selects the confirmed hits, and the open ones that officers have been asked to decide."""
 
 RESCREEN_MESSAGES: Final = (
     update(REQUESTS)
@@ -54,6 +73,10 @@ RESCREEN_MESSAGES: Final = (
 screening in progress ends either before this transaction or with knowledge of it.
 """
 _IS_UNCLEARED: Final = HITS.c.state != "cleared"
+_HITS: Final = select(
+    *HITS.c["id", "person", "account", "state", "found_ms", "sealed"],
+    *HITS.c["freeze_state", "first_approver", "freeze_refusal"],
+)
 _UNCLEARED_IDS: Final = select(HITS.c.id).where(
     _IS_UNCLEARED,
     HITS.c.bank == bindparam("bank"),
@@ -62,7 +85,7 @@ _UNCLEARED_IDS: Final = select(HITS.c.id).where(
 """Every screened batch runs this query, which usually finds nothing, so it is built only once."""
 
 
-class ScreenedParty(Struct, frozen=True):
+class ScreenedParty(Struct, frozen=True, omit_defaults=True):
     """A person, organization or bank as the bank knows it."""
 
     name: str
@@ -82,6 +105,17 @@ class ScreenedParty(Struct, frozen=True):
     """An ISO 3166 code, if the bank's directory states it."""
     locations: tuple[str, ...] = ()
     """The countries of the party's address, residence, IBAN and BIC in a payment message."""
+    is_own: bool = False
+    """Whether a message names the party as the customer on this bank's side of the payment."""
+    is_instant: bool = False
+    """Whether the party is the debtor or the creditor of an instant payment."""
+    has_directory_details: bool = False
+    """Whether a message's party has the type, date of birth and country of its directory entry."""
+
+    @property
+    def has_account(self) -> bool:
+        """Whether `mark` is an IBAN, an account number or a ledger account."""
+        return self.mark.startswith(("iban:", NUMBER_MARK, ACCOUNT))
 
     @property
     def display_name(self) -> str:
@@ -107,11 +141,11 @@ class ScreenedParty(Struct, frozen=True):
 
     @property
     def identity(self) -> tuple[str, str, str]:
-        """What must be equal for a decision on one party to apply to another."""
+        """What is equal where a message names one party several times."""
         return fold_text(self.name), self.mark, self.birth_date
 
 
-class ListMatch(Struct, frozen=True):
+class ListMatch(Struct, frozen=True, omit_defaults=True):
     """A list entry as it was when it matched, and why it matched."""
 
     list_name: str
@@ -123,6 +157,8 @@ class ListMatch(Struct, frozen=True):
     reasons: tuple[str, ...]
     details: tuple[tuple[str, str], ...]
     """Labelled facts about the entry, such as its dates of birth."""
+    content: bytes = b""
+    """What the fingerprint covers besides the entry's id. A hit does not store it."""
 
     @property
     def key(self) -> tuple[str, bytes]:
@@ -148,6 +184,17 @@ class Hit(NamedTuple):
     first_approver: str | None = None
     """The pseudonym of the first of two officers who must clear it."""
     freeze_refusal: str | None = None
+    is_freeze: bool = False
+    """Whether the gateway treats the party as frozen unless the hit is cleared."""
+
+    @property
+    def is_list_match(self) -> bool:
+        """Whether it concerns only a list, and no freeze or missing message."""
+        has_entries = any(
+            match.fingerprint and match.list_name != FREEZE_MATCH.list_name
+            for match in self.matches
+        )
+        return has_entries and not self.is_freeze
 
 
 class BlockedPayment(NamedTuple):
@@ -163,6 +210,11 @@ class BlockedPayment(NamedTuple):
 
 
 _CONTENT: Final = msgspec.msgpack.Decoder(tuple[ScreenedParty, tuple[ListMatch, ...]])
+
+
+def has_bank(bank: int) -> ColumnElement[bool]:
+    """Select a bank's hits without its index, by which SQLite would otherwise walk all of them."""
+    return HITS.c.bank + 0 == bank
 
 
 def clear_hit(connection: Connection, bank: int, hit: str, now_ms: int) -> None:
@@ -188,10 +240,14 @@ def confirm_hit(
     change_rows(connection, Topic.SCREENED, RESCREEN_MESSAGES.filter_by(bank=bank))
 
 
+def update_hit(connection: Connection, hit_id: bytes, **values: object) -> None:
+    """Change columns of a hit that record no decision."""
+    change_rows(connection, Topic.RECORDS, update(HITS).filter_by(id=hit_id).values(**values))
+
+
 def record_first_approval(connection: Connection, hit: bytes, officer: str) -> None:
     """Record the pseudonym of the first of two officers who clear a hit."""
-    connection.execute(update(HITS).filter_by(id=hit).values(first_approver=officer))
-    announce(connection, Topic.RECORDS)
+    update_hit(connection, hit, first_approver=officer)
 
 
 def requires_dual_approval_to_clear(connection: Connection, bank: int) -> bool:
@@ -275,6 +331,15 @@ def count_reopened_hits(connection: Connection, bank: int) -> int:
     return connection.scalar(select(func.count()).where(*is_reopened)) or 0
 
 
+def count_dormant_hits(connection: Connection, bank: int) -> int:
+    """Return the number of reopened hits that no payment has needed yet."""
+    names = {column["name"] for column in inspect(connection).get_columns(HITS.name)}
+    if HITS.c.is_dormant.name not in names:  # a command can precede the migration
+        return 0
+    query = select(func.count(HITS.c.id)).filter_by(bank=bank, state="open", is_dormant=True)
+    return connection.scalar(query) or 0
+
+
 def add_hit(
     connection: Connection,
     vault: Vault,
@@ -290,10 +355,11 @@ def add_hit(
         person=vault.get_or_create_person(*party.marks),
         state="open",
         found_ms=now_ms,
-        party=party,
-        matches=tuple(matches),
+        party=msgspec.structs.replace(party, is_instant=False),
+        matches=tuple(msgspec.structs.replace(match, content=b"") for match in matches),
+        is_freeze=party.role == FROZEN_CUSTOMER,
     )
-    account = ANY_ACCOUNT if party.role == FROZEN_CUSTOMER else party.account
+    account = ANY_ACCOUNT if hit.is_freeze else party.account
     row = {"id": hit.id, "bank": bank, "account": account, "found_ms": now_ms}
     connection.execute(insert(HITS), row | {"state": hit.state} | _encrypt_hit(vault, hit))
     announce(connection, Topic.RECORDS)
@@ -337,6 +403,7 @@ def _set_hit_state(
         freeze_state=freeze_state,
         first_approver=None,
         freeze_refusal=None,
+        is_dormant=None,
     )
     if not change_rows(connection, Topic.RECORDS, statement):
         raise Refused(RejectReason.NOT_FOUND, "Your bank has no screening hit with this id.")
@@ -364,7 +431,7 @@ def _read_hits(
     bank: int | None,
 ) -> list[Hit]:
     """Return the decrypted hits that meet any of the conditions, oldest first."""
-    statement = select(HITS) if bank is None else select(HITS).filter_by(bank=bank)
+    statement = _HITS if bank is None else _HITS.where(has_bank(bank))
     rows = [
         row for condition in conditions for row in connection.execute(statement.where(condition))
     ]
@@ -382,6 +449,7 @@ def _read_hits(
             row.freeze_state,
             row.first_approver,
             row.freeze_refusal,
+            row.account == ANY_ACCOUNT,
         )
         for row, content in zip(rows, contents, strict=True)
         if content is not None

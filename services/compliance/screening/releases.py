@@ -14,7 +14,7 @@ from tallystick.services.compliance.screening.stopped_payments import (
     StoppedPayment,
     load_stopped_payments,
 )
-from tallystick.services.database.tables.screening import HITS, LOG, STOPPED
+from tallystick.services.database.tables.screening import BLOCKED, HITS, LOG, STOPPED
 from tallystick.wallet.core.screening_statements import describe_action
 
 UNSENT_RETURN_STATES: Final = ("returning", "return_due")
@@ -43,8 +43,7 @@ def list_payment_releases(payment: StoppedPayment) -> list[Release]:
 
 def is_permitted(policy: Policy, release: Release) -> bool:
     """Return whether a release is signed, or needs no signatures."""
-    content_hash, _ = policy.releases.get(release.sentence, (b"", ""))
-    return not policy.is_enforced or content_hash == release.content_hash
+    return not policy.is_enforced or policy.permits(release)
 
 
 def load_decisions(
@@ -60,12 +59,25 @@ def load_decisions(
     )
 
 
-def revoke_unused_releases(connection: Connection, bank: int, *sentences: str) -> None:
-    """Revoke these releases and those that no row uses, so that editing a row revives none."""
+def revoke_hit_releases(connection: Connection, bank: int, hit: Hit) -> None:
+    """Revoke a hit's clearance, and the releases that its payments no longer use."""
+    if not (policy := lock_policy(connection, bank)).is_enforced:
+        return
+    digests = select(BLOCKED.c.digest).filter_by(hit=hit.id)
+    sentences = {build_clearance(hit).sentence}
+    for payment in load_stopped_payments(connection, STOPPED.c.digest.in_(digests)):
+        possible = {build_payment_release(action, payment) for action in PAYMENT_ACTIONS}
+        unused = possible.difference(list_payment_releases(payment))
+        sentences.update(filter(policy.has_release, (release.sentence for release in unused)))
+    request_change(connection, bank, Revocation(sorted(sentences)))
+
+
+def revoke_unused_releases(connection: Connection, bank: int) -> None:
+    """Revoke the releases that no row uses, so that editing a row revives none."""
     if (policy := lock_policy(connection, bank)).is_enforced:
         hits, payments = load_decisions(connection, bank)
         used = {*hits.values(), *(release.sentence for release in payments)}
-        if unused := sorted({*sentences, *policy.releases.keys() - used}):
+        if unused := sorted(policy.list_released_sentences() - used):
             request_change(connection, bank, Revocation(unused))
 
 

@@ -7,7 +7,7 @@ from hashlib import sha256
 from typing import Final, NamedTuple
 
 import msgspec
-from sqlalchemy import Connection, delete, insert, inspect, select
+from sqlalchemy import ColumnElement, Connection, delete, insert, inspect, select
 
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.keys import normalize_low_s
@@ -24,8 +24,13 @@ from tallystick.services.database.tables.screening import LOG, PROPOSALS
 from tallystick.services.sql.changes import Topic, announce
 from tallystick.wallet.core.screening_statements import compute_change_id
 
-_VERIFIED: Final[dict[int, Policy]] = {}
-"""Each bank's latest valid state. It is reused only while the stored log has its last hash."""
+PAGE_SIZE: Final = 2_000
+"""Number of entries that are read at a time."""
+STATES_MAX: Final = 4
+"""Number of states that are kept, for readers with older snapshots and for rollbacks."""
+_VERIFIED: Final[dict[int, tuple[Policy, ...]]] = {}
+"""Each bank's latest valid states. One is reused only while the stored log has its last hash."""
+_IS_BATCH: Final = PROPOSALS.c.subject.startswith("batch ")
 
 
 class SignatureRequired(Refused):
@@ -49,22 +54,31 @@ def read_policy(connection: Connection, bank: int) -> Policy:
     """Return the verified state of a bank's log. The caller must not modify it."""
     if not inspect(connection).has_table(LOG.name):  # a command can precede the migration
         return Policy()
-    policy = _VERIFIED.get(bank, Policy())
-    head_query = select(LOG.c.hash).filter_by(bank=bank, number=policy.length)
-    if policy.length and connection.scalar(head_query) != policy.head:
-        policy = Policy()
-    query = select(LOG).filter_by(bank=bank).where(LOG.c.number > policy.length)
-    if rows := connection.execute(query.order_by(LOG.c.number)).all():
-        policy = Policy(*map(copy, msgspec.structs.astuple(policy)))
-        for row in rows:
+    policy = known = _find_verified_state(connection, bank)
+    query = select(LOG.c.number, LOG.c.content).filter_by(bank=bank)
+    query = query.order_by(LOG.c.number).limit(PAGE_SIZE)
+    while rows := connection.execute(query.where(LOG.c.number > policy.length)).all():
+        if policy is known:
+            policy = Policy(*map(copy, msgspec.structs.astuple(known)))
+        for number, content in rows:
             try:
-                if row.number != policy.length + 1:
+                if number != policy.length + 1:
                     raise ValueError("follows a gap")
-                policy.append(row.content)
+                policy.append(content)
             except (ValueError, msgspec.DecodeError) as error:
-                return Policy(error=f"entry {row.number} is invalid ({error})")
-        _VERIFIED[bank] = policy
+                return Policy(error=f"entry {number} is invalid ({error})")
+    if policy is not known:
+        earlier = _VERIFIED.get(bank, ()) if known.length else ()
+        _VERIFIED[bank] = (policy, *earlier)[:STATES_MAX]
     return policy
+
+
+def _find_verified_state(connection: Connection, bank: int) -> Policy:
+    for policy in _VERIFIED.get(bank, ()):
+        head_query = select(LOG.c.hash).filter_by(bank=bank, number=policy.length)
+        if connection.scalar(head_query) == policy.head:
+            return policy
+    return Policy()
 
 
 def lock_policy(connection: Connection, bank: int) -> Policy:
@@ -137,20 +151,31 @@ def name_signer(policy: Policy, change: Change, signature: str, user: str, text:
 
 def list_proposals(connection: Connection, bank: int) -> list[Proposal]:
     """Return the proposed changes of lists and settings. Hits are decided in their cases."""
+    return _describe_proposals(connection, bank, ~_IS_BATCH)
+
+
+def list_batch_proposals(connection: Connection, bank: int) -> list[Proposal]:
+    """Return the proposed batches. One that a later decision has voided has no signer."""
+    return _describe_proposals(connection, bank, _IS_BATCH)
+
+
+def withdraw_proposal(connection: Connection, bank: int, subject: str) -> list[bytes]:
+    """Delete the proposal on a subject, if there is one, and return its signatures."""
+    entries = _load_proposals(connection, bank, PROPOSALS.c.subject == subject)
+    connection.execute(delete(PROPOSALS).filter_by(bank=bank, subject=subject))
+    return entries[0].signatures if entries else []
+
+
+def _describe_proposals(
+    connection: Connection, bank: int, condition: ColumnElement[bool]
+) -> list[Proposal]:
     policy, proposals = read_policy(connection, bank), []
-    for entry in _load_proposals(connection, bank) if policy.settings.four_eyes else ():
+    for entry in _load_proposals(connection, bank, condition) if policy.settings.four_eyes else ():
         if policy.needs_signatures(entry.change) and not isinstance(entry.change, Release):
             statement, keys = policy.build_statement(entry.change), policy.find_signers(entry)
             names = [name for name, key in policy.reviewers.items() if key in keys]
             proposals.append(Proposal(compute_change_id(statement), statement, names, entry.change))
     return proposals
-
-
-def withdraw_proposal(connection: Connection, bank: int, subject: str) -> list[bytes]:
-    """Delete the proposal on a subject, if there is one, and return its signatures."""
-    entries = _load_proposals(connection, bank, subject=subject)
-    connection.execute(delete(PROPOSALS).filter_by(bank=bank, subject=subject))
-    return entries[0].signatures if entries else []
 
 
 def _find_signer(policy: Policy, change: Change, signature: str) -> dict[bytes, bytes]:
@@ -160,8 +185,10 @@ def _find_signer(policy: Policy, change: Change, signature: str) -> dict[bytes, 
     return {}
 
 
-def _load_proposals(connection: Connection, bank: int, **filters: str) -> list[Entry]:
-    query = select(PROPOSALS.c.content).filter_by(bank=bank, **filters)
+def _load_proposals(
+    connection: Connection, bank: int, condition: ColumnElement[bool]
+) -> list[Entry]:
+    query = select(PROPOSALS.c.content).filter_by(bank=bank).where(condition)
     entries = []
     for content in connection.scalars(query.order_by(PROPOSALS.c.subject)):
         with suppress(msgspec.DecodeError):  # it is replaced when it is proposed again

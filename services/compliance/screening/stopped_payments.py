@@ -14,7 +14,7 @@ from typing import Final, Literal, NamedTuple
 
 from sqlalchemy import ColumnElement, Connection, bindparam, insert, select, update
 
-from tallystick.services.compliance.screening.hits import BlockedPayment, HitState
+from tallystick.services.compliance.screening.hits import BlockedPayment, HitState, has_bank
 from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
 from tallystick.services.sql.batches import batched
 from tallystick.services.sql.changes import Topic, announce, change_rows
@@ -124,14 +124,14 @@ def load_payment_hit_states(
 ) -> dict[bytes, HitState]:
     """Return the state of each hit on a payment, by the hit's id."""
     query = select(HITS.c.id, HITS.c.state).join(BLOCKED, BLOCKED.c.hit == HITS.c.id)
-    query = query.where(BLOCKED.c.digest == payment.digest, HITS.c.bank == payment.bank)
+    query = query.where(BLOCKED.c.digest == payment.digest, has_bank(payment.bank))
     return {row.id: row.state for row in connection.execute(query)}
 
 
 def find_undecided_ids(connection: Connection, payer: bytes, ids: Collection[bytes]) -> set[bytes]:
     """Return those of an account's payment ids that have an open hit."""
     query = select(BLOCKED.c.payment).join(HITS, BLOCKED.c.hit == HITS.c.id)
-    query = query.where(BLOCKED.c.payer == payer, HITS.c.state == "open")
+    query = query.where(BLOCKED.c.payer == payer, HITS.c.state.not_in(("cleared", "confirmed")))
     return {
         payment_id
         for batch in batched(ids)

@@ -48,6 +48,9 @@ HITS: Final = Table(
     Column("first_approver", String(160)),
     Column("freeze_refusal", String(64)),
     Column("freeze_until_ms", Number),
+    Column("stops_debtor", Boolean),
+    Column("is_dormant", Boolean),
+    Column("closing_due_ms", Number),
 )
 """A party's matches that are reviewed together. The case history records who decided, and why.
 
@@ -55,9 +58,16 @@ HITS: Final = Table(
 `hits.FreezeState`. `first_approver` is the pseudonym of an officer who wants to clear the hit.
 `freeze_refusal` is the reason code with which the ledger last rejected the freeze or its lifting.
 `freeze_until_ms` is the latest deadline of such a transaction whose outcome is unknown.
+
+These are true or NULL. `stops_debtor`: the party has tried to make an instant payment, so their
+account may not pay unless the hit is cleared. `is_dormant`: a restore has reopened the hit, and no
+payment has needed it since. `closing_due_ms` is when to try closing a cleared hit's cases.
 """
 Index("screening_hits_person", HITS.c.person)
 Index("screening_hits_account", HITS.c.bank, HITS.c.account)
+Index("screening_hits_state", HITS.c.state, HITS.c.is_dormant)
+Index("screening_hits_freeze", HITS.c.freeze_state)
+Index("screening_hits_closing", HITS.c.closing_due_ms)
 
 BLOCKED: Final = Table(
     "screening_blocked",
@@ -162,6 +172,14 @@ PROGRESS: Final = Table(
 and `completed_ms` is the end of the latest complete pass with these lists. `is_in_force` is whether
 every pending payment has been checked against them.
 """
+
+SCANS: Final = Table(
+    "screening_scans",
+    STORE_METADATA,
+    Column("bank", Number, primary_key=True, autoincrement=False),
+    Column("content", LargeBinary, nullable=False),
+)
+"""Where the rescreening of each bank's directory continues (`fraud.screening.directory_pass`)."""
 
 SETTINGS: Final = Table(
     "screening_settings",

@@ -10,6 +10,7 @@ from tallystick.network.wire.bank_directory import Banks
 from tallystick.services.compliance.screening.hits import (
     ListMatch,
     ScreenedParty,
+    count_dormant_hits,
     count_hits,
     count_reopened_hits,
 )
@@ -38,6 +39,8 @@ class BankStatus(NamedTuple):
     hits: dict[str, int]
     reopened_count: int = 0
     """How many of the open hits a restore has reopened."""
+    dormant_count: int = 0
+    """How many of those need no decision before their party's next payment."""
 
     @property
     def hits_by_decision(self) -> dict[str, int]:
@@ -100,7 +103,11 @@ def read_bank_status(connection: Connection, bank: int) -> BankStatus:
     lists = list_versions(connection, bank)
     progress = load_progress(connection, bank)
     return BankStatus(
-        lists, progress, count_hits(connection, bank), count_reopened_hits(connection, bank)
+        lists,
+        progress,
+        count_hits(connection, bank),
+        count_reopened_hits(connection, bank),
+        count_dormant_hits(connection, bank),
     )
 
 

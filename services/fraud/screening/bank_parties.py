@@ -10,12 +10,14 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
 from sqlalchemy import Connection, func, select
 
 from tallystick.services.compliance.cases.freezes import read_credit_freezes
 from tallystick.services.compliance.screening.freeze_scope import find_freeze_subjects
 from tallystick.services.compliance.screening.hits import (
     ANY_ACCOUNT,
+    FROZEN_CUSTOMER,
     BlockedPayment,
     Hit,
     ScreenedParty,
@@ -128,7 +130,8 @@ def read_payment_parties(
         if hit.party.account is None:
             freezes.append(hit)
         else:
-            parties_by_identifier[ledger_account_identifier(hit.party.account)].append(hit.party)
+            party = replace(hit.party, is_own=False)
+            parties_by_identifier[ledger_account_identifier(hit.party.account)].append(party)
     is_incoming = any(payment.is_incoming for payment in payments)
     restricted = read_credit_freezes(snapshot, bank) if is_incoming else {}
     for account in list_pooled_accounts(snapshot, bank) if restricted else ():
@@ -178,8 +181,12 @@ def _iter_frozen_parties(
     marks: set[str], linked: LinkedIds, freezes: list[Hit], restricted: dict[bytes, int]
 ) -> Iterator[tuple[str, ScreenedParty]]:
     """Yield the frozen customers behind these identifiers, each with the identifier."""
-    frozen = {mark: hit.party for hit in freezes for mark in hit.party.identifiers}
-    people = {bytes(hit.person): hit.party for hit in freezes}
+    frozen: dict[str, ScreenedParty] = {}
+    people: dict[bytes, ScreenedParty] = {}
+    for hit in freezes:
+        party = people[bytes(hit.person)] = replace(hit.party, role=FROZEN_CUSTOMER, is_own=False)
+        accounts = party.identifiers if hit.party.role == FROZEN_CUSTOMER else (party.mark,)
+        frozen.update(dict.fromkeys(accounts, party))
     yield from ((mark, frozen[other]) for mark, other in iter_same_accounts(marks, frozen))
     for mark in marks.intersection(linked):
         yield from ((mark, people[id_]) for id_ in linked[mark] & people.keys())
@@ -222,6 +229,15 @@ def _find_directory_parties(
             parties[id_] for id_ in sorted(group, reverse=True) if id_ in parties
         ]
     return parties_by_identifier
+
+
+def read_account_holders(
+    snapshot: ReadSnapshot, vault: Vault, bank: int, mark: str
+) -> list[ScreenedParty]:
+    """Return the bank's own customers whom its directory currently lists with an account."""
+    ids = payee_directory.find_entry_ids(snapshot.connection, vault, bank, [mark]).get(mark, ())
+    parties = read_directory_parties(snapshot, vault, bank, sorted(ids))
+    return [party for party in parties if party.role == CUSTOMER]
 
 
 def read_directory_page(

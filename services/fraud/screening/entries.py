@@ -57,8 +57,12 @@ class ListEntry(Struct, frozen=True, array_like=True, gc=False):
     @property
     def fingerprint(self) -> bytes:
         """A hash of the entry. When it changes, hits on the entry must be reviewed again."""
-        fields = msgspec.structs.astuple(self)[:_REVIEWED_FIELDS]
-        return sha256(msgspec.msgpack.encode(fields)).digest()[:16]
+        return compute_fingerprint(self.id, self.reviewed_content)
+
+    @property
+    def reviewed_content(self) -> bytes:
+        """What the fingerprint covers besides the id."""
+        return msgspec.msgpack.encode(msgspec.structs.astuple(self)[1:_REVIEWED_FIELDS])
 
 
 class SanctionsList(Struct, frozen=True):
@@ -75,6 +79,12 @@ class SanctionsList(Struct, frozen=True):
     def name_count(self) -> int:
         """The number of names, including aliases."""
         return sum(1 + len(entry.aliases) + len(entry.weak_aliases) for entry in self.entries)
+
+
+def compute_fingerprint(entry_id: str, reviewed_content: bytes) -> bytes:
+    """Return the fingerprint that an entry has under this id."""
+    fields = entry_id, *msgspec.msgpack.decode(reviewed_content)
+    return sha256(msgspec.msgpack.encode(fields)).digest()[:16]
 
 
 def encode_entries(entries: tuple[ListEntry, ...]) -> tuple[bytes, bytes]:

@@ -13,6 +13,7 @@ from tallystick.services.compliance.alerts import (
     NewAlert,
     raise_alerts,
 )
+from tallystick.services.compliance.restores.dormant_hits import wake_hits
 from tallystick.services.compliance.screening.hits import (
     BlockedPayment,
     Hit,
@@ -23,6 +24,7 @@ from tallystick.services.compliance.screening.hits import (
     add_hit,
     link_account,
     load_hits_for_people,
+    update_hit,
 )
 from tallystick.services.compliance.screening.requests import (
     attempt_request_key,
@@ -32,6 +34,7 @@ from tallystick.services.compliance.screening.requests import (
     withhold_message,
 )
 from tallystick.services.compliance.screening.stopped_payments import stop_payment
+from tallystick.services.fraud.screening.decision_scope import covers_match, identify_party
 from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.core.alert_facts import ROLE_FACT
 
@@ -62,7 +65,7 @@ class Finding(NamedTuple):
     @property
     def occurrence(self) -> object:
         """Identifies the party and the payment, which have one alert for all the party's roles."""
-        return self.bank, self.party.identity, self.payment, self.position, self.request_key
+        return self.bank, identify_party(self.party), self.payment, self.position, self.request_key
 
     @property
     def attempt(self) -> str:
@@ -113,11 +116,17 @@ def record_findings(
     for finding in findings:
         uncleared_hits, new_matches = _find_hits_and_new_matches(connection, vault, finding)
         for hit in uncleared_hits:
-            if hit.party.account is None and finding.party.account is not None:
+            if (
+                hit.party.account is None
+                and finding.party.account is not None
+                and not hit.is_freeze
+            ):
                 link_account(connection, vault, hit, finding.party.account)
         # An existing hit raises another alert only for a payment.
         is_payment = finding.payment is not None or finding.position is not None
         hits_to_alert = list(uncleared_hits) if is_payment or finding.attempt else []
+        if is_payment or finding.request_key:
+            wake_hits(connection, vault, finding.bank, [hit.id for hit in uncleared_hits], now_ms)
         if new_matches:
             new_hit = add_hit(connection, vault, finding.bank, finding.party, new_matches, now_ms)
             hits_to_alert.append(new_hit)
@@ -135,6 +144,9 @@ def record_findings(
 
 
 def _link_payment(connection: Connection, hit: Hit, finding: Finding, now_ms: int) -> None:
+    party = finding.party
+    if party.is_own and party.is_instant and party.role == "debtor":
+        update_hit(connection, hit.id, stops_debtor=True)
     if finding.payment is not None:
         if add_blocked_payment(connection, hit.id, finding.payment):
             stop_payment(connection, finding.bank, finding.payment, finding.foreign_payer)
@@ -152,15 +164,14 @@ def _find_hits_and_new_matches(
 ) -> tuple[list[Hit], list[ListMatch]]:
     """Return the open or confirmed hits that cover the matches, and the matches without a hit."""
     person = vault.get_or_create_person(*finding.party.marks)
-    match_keys = {match.key for match in finding.matches}
-    earlier_hits = [
-        hit
-        for hit in load_hits_for_people(connection, vault, finding.bank, [person])
-        if hit.party.identity == finding.party.identity
-        and not match_keys.isdisjoint(match.key for match in hit.matches)
-    ]
-    covered_keys = {match.key for hit in earlier_hits for match in hit.matches}
-    uncleared_hits = [hit for hit in earlier_hits if hit.state != "cleared"]
+    identity = identify_party(finding.party)
+    uncleared_hits, covered_keys = [], set[tuple[str, bytes]]()
+    for hit in load_hits_for_people(connection, vault, finding.bank, [person]):
+        if identify_party(hit.party) == identity:
+            keys = {match.key for match in finding.matches if covers_match(hit, match)}
+            covered_keys |= keys
+            if keys and hit.state != "cleared":
+                uncleared_hits.append(hit)
     return uncleared_hits, [match for match in finding.matches if match.key not in covered_keys]
 
 

@@ -43,7 +43,6 @@ from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
 from tallystick.services.fraud.screening.decision import (
     Evidence,
-    collect_evidence,
     decide_payment,
     is_clear,
 )
@@ -105,8 +104,9 @@ class IncomingScreening:
             return False
         parties = list(map(lists.expand_free_text_parties, parties))
         await lists.prefetch_matches(*(party for group in parties for party in group))
+        match_parties = self._screener.matcher.match_parties
         evidence = {
-            request.key: collect_evidence(lists, request_parties, request.is_readable)
+            request.key: await match_parties(bank, lists, request_parties, request.is_readable)
             for request, request_parties in zip(requests, parties, strict=True)
         }
         credits_by_key: dict[bytes, _Credit] = {}

@@ -71,12 +71,13 @@ async def _screen_payments_at_positions(
     )
     findings = []
     for position, payment, payment_parties in zip(legs, payments, all_parties, strict=True):
-        for party in lists.expand_free_text_parties(payment_parties.parties):
-            await lists.prefetch_matches(party)
-            if matches := lists.find_matches(party):
-                findings.append(
-                    Finding(bank, party, matches, payment.payer, unscreened_position=position)
-                )
+        parties = lists.expand_free_text_parties(payment_parties.parties)
+        await lists.prefetch_matches(*parties)
+        evidence = await screener.matcher.match_parties(bank, lists, parties, is_complete=True)
+        findings += [
+            Finding(bank, party, matches, payment.payer, unscreened_position=position)
+            for party, matches in evidence.matches.items()
+        ]
     matched_positions = {finding.unscreened_position for finding in findings}
     first_legs = [legs[position][0] for position in legs if position in matched_positions]
     if not first_legs:

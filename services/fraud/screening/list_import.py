@@ -23,7 +23,6 @@ from tallystick.services.compliance.screening.lists import (
 )
 from tallystick.services.compliance.screening.policy import Delisting
 from tallystick.services.compliance.screening.signed_log import (
-    list_proposals,
     lock_policy,
     request_change,
 )
@@ -37,7 +36,7 @@ from tallystick.services.database.store.access_log import (
 from tallystick.services.database.tables.screening import LIST_NAME_MAX
 from tallystick.services.fraud.screening import ofac
 from tallystick.services.fraud.screening.entries import SanctionsList, encode_entries
-from tallystick.services.fraud.screening.list_removals import log_import
+from tallystick.services.fraud.screening.list_removals import log_import, read_retained_entries
 from tallystick.services.fraud.screening.opensanctions import read_opensanctions
 from tallystick.services.fraud.screening.united_nations import read_united_nations
 
@@ -95,8 +94,7 @@ def import_list(
         (version for version in list_versions(connection, bank) if version.name == name), None
     )
     if current_version is not None and not force:
-        has_retained = name in find_lists_with_retained_entries(connection, bank)
-        problem = describe_list_regression(current_version, sanctions_list, now_ms, has_retained)
+        problem = describe_list_regression(connection, current_version, sanctions_list, now_ms)
         if problem:
             raise OperationalError(
                 f"{problem}. Download it again, or pass --force if this is intended"
@@ -149,26 +147,16 @@ def describe_future_date(sanctions_list: SanctionsList, now_ms: int) -> str:
     )
 
 
-def find_lists_with_retained_entries(connection: Connection, bank: int) -> set[str]:
-    """Return the lists that keep entries whose removal waits for signatures."""
-    changes = (proposal.change for proposal in list_proposals(connection, bank))
-    return {change.name for change in changes if isinstance(change, Delisting) and change.marks}
-
-
 def describe_list_regression(
-    current: ListVersion, new: SanctionsList, now_ms: int, has_retained: bool = False
+    connection: Connection, current: ListVersion, new: SanctionsList, now_ms: int
 ) -> str:
-    """Return why a list looks older or less complete than the one in force, or "".
-
-    Beside retained entries, every later file looks short, and its new entries must still apply.
-    """
+    """Return why a list looks older or less complete than the previous file, or ""."""
     if new.published and current.is_newer_than(new.published, now_ms):
         return f"this list is dated {new.published}, but the one in force {current.published}"
-    if has_retained:
-        return ""
+    retained = SanctionsList(read_retained_entries(connection, current))
     for label, before, after in (
-        ("entries", current.entries, len(new.entries)),
-        ("names", current.names, new.name_count),
+        ("entries", current.entries - len(retained.entries), len(new.entries)),
+        ("names", current.names - retained.name_count, new.name_count),
     ):
         if before - after > max(SHRINK_TOLERATED, before * SHRINK_PERCENT_MAX // 100):
             return f"this list has {after:,} {label}, but the one in force has {before:,}"

@@ -37,6 +37,19 @@ def read_entries(connection: Connection, version: ListVersion | None) -> tuple[L
     return ()
 
 
+def read_retained_entries(connection: Connection, version: ListVersion) -> tuple[ListEntry, ...]:
+    """Return the entries that the latest file lacked, whether their removal waits or is signed."""
+    policy = signed_log.read_policy(connection, version.bank)
+    if not policy.settings.four_eyes or version.name not in policy.lists:
+        return ()
+    published = policy.lists[version.name]
+    for proposal in signed_log.list_proposals(connection, version.bank):
+        if isinstance(change := proposal.change, Delisting) and change.name == version.name:
+            published = published.difference(change.marks or ())
+    entries = read_entries(connection, version)
+    return tuple(entry for entry in entries if not collect_marks([entry]) <= published)
+
+
 def log_import(
     connection: Connection,
     bank: int,

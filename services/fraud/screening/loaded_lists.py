@@ -72,7 +72,7 @@ class LoadedLists:
         """`lists` are by name and digest."""
         self.indexed = lists
         self.digest = digest
-        self._threshold = threshold
+        self.threshold = threshold
         self._indexes = [indexed.names for indexed in lists.values()]
         self._phrases = [indexed.phrases for indexed in lists.values()]
         self._embargoes = {
@@ -153,7 +153,7 @@ class LoadedLists:
         if self.workers is None:
             return
         queries = {
-            key: (party.name, _get_trusted_details(party))
+            key: (party.name, get_trusted_details(party))
             for party in parties
             if party.role != REMITTANCE_TEXT
             and (key := self._cache_key(party)) not in self._results
@@ -170,7 +170,7 @@ class LoadedLists:
         for party in parties:
             if (key := self._cache_key(party)) in self._results:
                 continue
-            if self._threshold < QUICK_THRESHOLD_MIN:
+            if self.threshold < QUICK_THRESHOLD_MIN:
                 self._results.put(key, await asyncio.to_thread(self._search_name, party))
             else:
                 self._results.put(key, self._search_name(party))
@@ -182,17 +182,17 @@ class LoadedLists:
         return tuple(map(_to_list_match, matches))
 
     def _search_name(self, party: ScreenedParty) -> tuple[ListMatch, ...]:
-        name, details = normalize_name(party.name), _get_trusted_details(party)
+        name, details = normalize_name(party.name), get_trusted_details(party)
         matches = [
             match
             for index in self._indexes
-            for match in index.search(name, self._threshold, details)
+            for match in index.search(name, self.threshold, details)
         ]
         matches.sort(key=lambda match: (-match.score, match.list_name, match.entry.id))
         return tuple(map(_to_list_match, matches))
 
     def _cache_key(self, party: ScreenedParty) -> bytes:
-        text = "\0".join((*_get_trusted_details(party), party.name))
+        text = "\0".join((*get_trusted_details(party), party.name))
         return blake2b(text.encode(errors="replace"), digest_size=16, key=self._secret).digest()
 
 
@@ -239,11 +239,11 @@ def _index_list(version: ListVersion, content: bytes) -> IndexedList:
     return IndexedList(NameIndex({version.name: entries}), PhraseFinder(entries), {})
 
 
-def _get_trusted_details(party: ScreenedParty) -> PartyDetails:
+def get_trusted_details(party: ScreenedParty) -> PartyDetails:
     """Return the details that may rule out a namesake. Those in a payment message may not, because
     its sender could invent them to avoid a hit.
     """
-    if party.role not in DIRECTORY_ROLES:
+    if party.role not in DIRECTORY_ROLES and not party.has_directory_details:
         return NO_DETAILS
     return PartyDetails(party.party_type, party.birth_date, party.country)
 
@@ -270,6 +270,7 @@ def _to_list_match(match: Match) -> ListMatch:
         match.score,
         match.reasons,
         tuple((label, _truncate_detail(text)) for label, text in details if text),
+        entry.reviewed_content,
     )
 
 

@@ -23,7 +23,7 @@ from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.coverage import is_result_required
-from tallystick.services.fraud.screening.decision import collect_evidence, decide_payment, is_clear
+from tallystick.services.fraud.screening.decision import decide_payment, is_clear
 from tallystick.services.fraud.screening.hit_alerts import Finding
 from tallystick.services.fraud.screening.late_screening import find_unscreened_positions
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
@@ -59,7 +59,9 @@ async def check_pending_payments(
     for request, parties in zip(requests, named, strict=True):
         expanded = lists.expand_free_text_parties(parties.parties)
         await lists.prefetch_matches(*expanded)
-        collected[request] = collect_evidence(lists, expanded, parties.is_complete)
+        collected[request] = await screener.matcher.match_parties(
+            bank, lists, expanded, parties.is_complete
+        )
     findings = list_findings(collected, now_ms)
 
     def read_checks(snapshot: ReadSnapshot) -> dict[bytes, PendingCheck]:

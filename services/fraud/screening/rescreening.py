@@ -1,5 +1,5 @@
 """Background screening: the gateway's requests, new directory entries, and each bank's whole
-directory after a start, after a list change and once a day.
+directory after a list change and once a day.
 
 It also fills the cache of results, so that payments rarely wait for a name to be matched.
 """
@@ -16,6 +16,7 @@ from sqlalchemy import Connection
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
+from tallystick.services.compliance.restores.reopening import read_restored_ms
 from tallystick.services.compliance.screening import requests as screening_requests
 from tallystick.services.compliance.screening.hits import ScreenedParty
 from tallystick.services.compliance.screening.lists import (
@@ -26,6 +27,7 @@ from tallystick.services.compliance.screening.lists import (
     report_progress,
 )
 from tallystick.services.fraud.screening import bank_parties
+from tallystick.services.fraud.screening.directory_pass import DirectoryPass, load_pass, store_pass
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.fraud.screening.incoming_payments import IncomingScreening
 from tallystick.services.fraud.screening.late_screening import screen_earlier_payments
@@ -58,15 +60,22 @@ class _DirectoryScan:
     """The state of screening one bank's directory against one set of lists."""
 
     lists: LoadedLists
+    full_pass: DirectoryPass
     recent: set[bytes]
     """The ids of the newest entries, by which later additions are recognized."""
     added: list[bytes] = field(default_factory=list)
-    cursor: bytes | None = b""
-    """The last id of the running pass, or None between passes."""
-    screened: int = 0
-    completed_ms: int | None = None
+    missed_after: bytes | None = None
+    """The cursor through the entries that were added while no service ran, until their end."""
     reported_ms: int = 0
     is_in_force: bool = False
+
+    @property
+    def has_more(self) -> bool:
+        return bool(self.added) or (self.full_pass.cursor, self.missed_after) != (None, None)
+
+    @property
+    def completed_ms(self) -> int | None:
+        return self.full_pass.completed_ms if self.missed_after is None else None
 
 
 class BackgroundScreening:
@@ -89,6 +98,7 @@ class BackgroundScreening:
         seen the payments of an outage, because this deletes their requests.
         """
         self._screener.activation.take_over()
+        self._scans.clear()  # another instance may have advanced them
         messages = self.incoming.screen_messages, self._message_changes, MESSAGE_INTERVAL_S
         requests = self.screen_requests, self._request_changes, REQUEST_INTERVAL_S
         directories = self.screen_directories, self._directory_changes, DIRECTORY_INTERVAL_S
@@ -140,7 +150,7 @@ class BackgroundScreening:
         findings = []
         for request in requests:
             party_findings = await _match_parties(
-                request.bank, lists[request.bank], request.parties
+                self._screener, request.bank, lists[request.bank], request.parties
             )
             key = request.key if request.position is None else None
             findings += [
@@ -164,16 +174,14 @@ class BackgroundScreening:
         """Screen one page of each bank's directory, and return whether more are waiting."""
         started_s = time.monotonic()
         lists = dict(self._screener.lists)
-        self._scans = {
-            bank: scan for bank, scan in self._scans.items() if scan.lists is lists.get(bank)
-        }
+        self._scans = {bank: scan for bank, scan in self._scans.items() if bank in lists}
         for bank, bank_lists in lists.items():
             await self._advance_scan(bank, bank_lists)
         scans = self._scans.values()
         self._screener.status.rescreening = sum(scan.completed_ms is None for scan in scans)
         if not all(scan.is_in_force for scan in scans):
             self._directory_changes.wake()
-        has_more = any(scan.added or scan.cursor is not None for scan in scans)
+        has_more = any(scan.has_more for scan in scans)
         if has_more:
             # Rest for as long as the work took, which leaves half of a core to other tasks.
             await asyncio.sleep(time.monotonic() - started_s)
@@ -181,15 +189,15 @@ class BackgroundScreening:
 
     async def _advance_scan(self, bank: int, lists: LoadedLists) -> None:
         """Screen one page of a bank's new directory entries, and one page of its full scan."""
-        scan = self._scans.get(bank)
-        known_ids = set() if scan is None else scan.recent
-        recent_ids = await self._books.database.read(
-            bank_parties.read_recent_entry_ids, bank, LATE_ENTRY_MS, known_ids
+        scan, read = self._scans.get(bank), self._books.database.read
+        recent_since = max(0, self._clock_ms() - LATE_ENTRY_MS).to_bytes(6)
+        if scan is None or scan.lists is not lists:
+            scan = self._scans[bank] = await read(_start_scan, bank, lists, scan)
+        recent_ids = await read(
+            bank_parties.read_recent_entry_ids, bank, LATE_ENTRY_MS, scan.recent
         )
-        if scan is None:
-            scan = self._scans[bank] = _DirectoryScan(lists, recent_ids or set())
-        elif recent_ids is not None:
-            scan.added += sorted(recent_ids - known_ids)
+        if recent_ids is not None:
+            scan.added += sorted(recent_ids - scan.recent)
             scan.recent = recent_ids
         if new_ids := scan.added[:PAGE_SIZE]:
             parties = await self._books.run_query(
@@ -197,26 +205,40 @@ class BackgroundScreening:
             )
             await self._screen_parties(bank, lists, parties)
             del scan.added[:PAGE_SIZE]
-        if scan.cursor is None and self._clock_ms() - (scan.completed_ms or 0) >= RESCREEN_MS:
-            scan.cursor = b""  # start the full scan again
-            scan.screened = 0
-        if scan.cursor is not None:
-            parties, cursor = await self._books.run_query(
-                bank_parties.read_directory_page, self._vault, bank, scan.cursor, PAGE_SIZE
-            )
-            await self._screen_parties(bank, lists, parties)
-            scan.cursor = cursor
-            scan.screened += len(parties)
-            if cursor is None:
-                scan.completed_ms = self._clock_ms()
-                scan.reported_ms = 0  # report the completion immediately
-                log.info("directory screened", bank=bank, entries=scan.screened)
+        if scan.missed_after is not None:
+            scan.missed_after, _ = await self._screen_page(bank, lists, scan.missed_after)
+        if scan.missed_after is None and not scan.added:
+            scan.full_pass.additions_after = recent_since
+        await self._advance_pass(bank, scan)
         await self._report_progress(bank, scan)
+
+    async def _advance_pass(self, bank: int, scan: _DirectoryScan) -> None:
+        state = scan.full_pass
+        if (
+            state.cursor is None
+            and abs(self._clock_ms() - (state.completed_ms or 0)) >= RESCREEN_MS
+        ):
+            state.repeat()
+        if (after := state.cursor) is not None:
+            cursor, count = await self._screen_page(bank, scan.lists, after)
+            if state.advance(cursor, count, self._clock_ms()):
+                scan.reported_ms = 0  # report the completion immediately
+                log.info("directory screened", bank=bank, entries=state.screened)
+
+    async def _screen_page(
+        self, bank: int, lists: LoadedLists, after: bytes
+    ) -> tuple[bytes | None, int]:
+        """Screen the entries after an id. Return the next cursor and their number."""
+        parties, cursor = await self._books.run_query(
+            bank_parties.read_directory_page, self._vault, bank, after, PAGE_SIZE
+        )
+        await self._screen_parties(bank, lists, parties)
+        return cursor, len(parties)
 
     async def _screen_parties(
         self, bank: int, lists: LoadedLists, parties: list[ScreenedParty]
     ) -> None:
-        if findings := await _match_parties(bank, lists, parties):
+        if findings := await _match_parties(self._screener, bank, lists, parties):
             await self._books.database.write_durably(
                 record_findings, self._vault, findings, self._clock_ms()
             )
@@ -236,10 +258,16 @@ class BackgroundScreening:
         if not is_due:
             return
 
-        scanned = state.lists.digest, state.screened, state.completed_ms, state.is_in_force
+        scanned = (
+            state.lists.digest,
+            state.full_pass.screened,
+            state.completed_ms,
+            state.is_in_force,
+        )
 
         def write_progress(connection: Connection) -> None:
             report_progress(connection, Progress(bank, now_ms, *scanned))
+            store_pass(connection, bank, state.full_pass)
             screening_requests.delete_expired_requests(connection, now_ms - REQUEST_MARGIN_MS)
 
         await self._books.database.write_durably(write_progress)  # a successor relies on its time
@@ -268,14 +296,27 @@ class BackgroundScreening:
                 await asyncio.sleep(RETRY_DELAY_S)
 
 
+def _start_scan(
+    connection: Connection, bank: int, lists: LoadedLists, previous: _DirectoryScan | None
+) -> _DirectoryScan:
+    """Resume the stored pass after a restart, or else begin one where the last one stands."""
+    basis = lists.digest, lists.threshold, read_restored_ms(connection)
+    recent = bank_parties.read_recent_entry_ids(connection, bank, LATE_ENTRY_MS, ()) or set()
+    last_pass = previous.full_pass if previous else load_pass(connection, bank)
+    if previous is None and last_pass is not None and last_pass.basis == basis:
+        return _DirectoryScan(lists, last_pass, recent, missed_after=last_pass.additions_after)
+    origin = (last_pass.cursor if last_pass else None) or b""
+    return _DirectoryScan(lists, DirectoryPass(basis, origin, origin), recent)
+
+
 async def _match_parties(
-    bank: int, lists: LoadedLists, parties: Iterable[ScreenedParty]
+    screener: Screener, bank: int, lists: LoadedLists, parties: Iterable[ScreenedParty]
 ) -> list[Finding]:
     findings = []
     expanded = lists.expand_free_text_parties(parties)
     await lists.prefetch_matches(*expanded)
-    for party in expanded:
-        if matches := lists.find_matches(party):
-            account = party.account if party.role == bank_parties.CUSTOMER else None
-            findings.append(Finding(bank, party, matches, account))
+    evidence = await screener.matcher.match_parties(bank, lists, expanded, is_complete=True)
+    for party, matches in evidence.matches.items():
+        account = party.account if party.role == bank_parties.CUSTOMER else None
+        findings.append(Finding(bank, party, matches, account))
     return findings

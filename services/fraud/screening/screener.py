@@ -31,7 +31,6 @@ from tallystick.services.fraud.screening.bank_parties import EntryReuse, Payment
 from tallystick.services.fraud.screening.decision import (
     Evidence,
     ScreeningResult,
-    collect_evidence,
     decide_payment,
 )
 from tallystick.services.fraud.screening.hit_alerts import (
@@ -42,6 +41,7 @@ from tallystick.services.fraud.screening.hit_alerts import (
 from tallystick.services.fraud.screening.list_activation import ListActivation
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists, load_lists
 from tallystick.services.fraud.screening.metrics import ScreeningStatus
+from tallystick.services.fraud.screening.own_customers import PaymentMatcher
 from tallystick.services.fraud.screening.party_names import (
     CertifiedName,
     PaymentParties,
@@ -81,8 +81,8 @@ class Screener:
         self._threshold = threshold
         self._configured_names = require_payer_name, require_payee_name
         self.signatures = SignatureCheck(vault, pins or {})
+        self.matcher = PaymentMatcher(books, vault, self.signatures)
         self._signed_settings: dict[int, Settings] = {}
-        self._loaded_thresholds: dict[int, int] = {}
         self._loading = asyncio.Lock()
         self._unrecorded: list[tuple[Finding, int]] = []
         self.attempted_versions: Sequence[ListVersion] = []
@@ -178,14 +178,14 @@ class Screener:
         identical = {
             owner: lists
             for owner, lists in self.lists.items()
-            if (lists.digest, self._loaded_thresholds[owner]) == (digest, threshold)
+            if (lists.digest, lists.threshold) == (digest, threshold)
         }
         if bank not in identical:
             lists = next(iter(identical.values()), None)
             lists = lists or await load_lists(
                 database, versions, threshold, self.lists.values(), self.worker_count
             )
-            self.lists[bank], self._loaded_thresholds[bank] = lists, threshold
+            self.lists[bank] = lists
             log.info("sanctions lists loaded", bank=bank, lists=[item.name for item in versions])
 
     def read_party_states(
@@ -307,7 +307,9 @@ class Screener:
         is_current = lists.is_current(active_versions)
         for payment, payment_parties in zip(payments, parties, strict=True):
             expanded = lists.expand_free_text_parties(payment_parties.parties)
-            collected[payment] = collect_evidence(lists, expanded, payment_parties.is_complete)
+            collected[payment] = await self.matcher.match_parties(
+                bank, lists, expanded, payment_parties.is_complete
+            )
             if not payment_parties.is_complete:
                 self.status.unnamed_payments += 1
             # An assessment without a result is final, but a resend can restore a lost message.

@@ -1,10 +1,13 @@
 """Checks the database's lists and decisions against each bank's signed log, before they are used.
 
 Each check runs in the transaction that reads the decision. `undo_unsigned_decisions` then reopens
-what failed, so that officers can decide again.
+what failed, so that officers can decide again. It also checks all decisions once an hour, including
+those that no payment has used.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from time import monotonic
+from typing import Final
 
 import structlog
 from sqlalchemy import Connection, case, select, update
@@ -41,6 +44,8 @@ from tallystick.services.sql.batches import batched
 from tallystick.services.sql.changes import Topic, change_rows
 from tallystick.services.sql.connections import Database
 
+SWEEP_INTERVAL_S: Final = 3_600
+
 log = structlog.get_logger("fraud")
 
 
@@ -53,8 +58,11 @@ class SignatureCheck:
 
     def __init__(self, vault: Vault, pins: Mapping[str, str]) -> None:
         self._vault, self._pins = vault, pins
-        self._revoked: set[str] = set()
-        """Every revoked statement that this process has seen, even if the log is cut back later."""
+        self._revoked: set[bytes] = set()
+        """Every revoked release that this process has seen, even if the log is cut back later."""
+        self._trusted: dict[int, Policy] = {}
+        self._sweeps: dict[int, tuple[str, float]] = {}
+        """By bank: the log's epoch at the latest full check, and when the next is due."""
         self._refused_hits: set[bytes] = set()
         self._checked_lists: dict[tuple[int, str], object] = {}
         self._enforcing_banks: set[int] = set()
@@ -84,6 +92,11 @@ class SignatureCheck:
                 self._checked_lists[bank, name] = state
         return policy.settings
 
+    def read_exempt_lists(self, connection: Connection, bank: int) -> Sequence[str]:
+        """Return the lists that reviewers have exempted for instant payments."""
+        policy = self._read_policy(connection, bank)
+        return policy.exempt_lists if policy.settings.four_eyes else ()
+
     def require_findings(self, connection: Connection, findings: Iterable[Finding]) -> None:
         """Check the cleared hits on these findings' parties. A credit's hit clears no match, and
         the gateway ends it without signatures when the message arrives.
@@ -110,10 +123,11 @@ class SignatureCheck:
             return True
         if enforcement.has_message:  # the gateway clears this hit, and the message is screened
             states.pop(derive_hit_id(NO_MESSAGE, payment.digest), None)
-        return self.verify_states(connection, payment.bank, states) == states and all(
-            self._is_signed(self._read_policy(connection, payment.bank), release)
-            for release in releases.list_payment_releases(payment)
-        )
+        for release in releases.list_payment_releases(payment):
+            if not self._is_signed(self._read_policy(connection, payment.bank), release):
+                self._sweeps.pop(payment.bank, None)
+                return False
+        return self.verify_states(connection, payment.bank, states) == states
 
     def find_unsigned_hits(
         self, connection: Connection, bank: int, ids: Collection[bytes]
@@ -130,8 +144,25 @@ class SignatureCheck:
     async def undo_unsigned_decisions(self, database: Database) -> None:
         """Reopen the hits, and cancel the returns and waivers, that lack signatures."""
         for bank in sorted(self._enforcing_banks):
-            if any(await database.read(self._find_unsigned, bank)):
-                await database.write_durably(self._undo, bank)
+            epoch = (await database.read(self._read_policy, bank)).epoch
+            swept_epoch, due_s = self._sweeps.get(bank, ("", 0.0))
+            is_due = epoch != swept_epoch or monotonic() >= due_s
+            if is_due or await database.read(self._has_refused_clearance, bank):
+                if any(await database.read(self._find_unsigned, bank)):
+                    await database.write_durably(self._undo, bank)
+                self._sweeps[bank] = epoch, monotonic() + SWEEP_INTERVAL_S
+
+    def _has_refused_clearance(self, connection: Connection, bank: int) -> bool:
+        """Return whether a refused hit still counts as cleared, and forget those that do not."""
+        cleared_ids = set()
+        for batch in batched(list(self._refused_hits)):
+            query = select(*HITS.c["id", "bank", "state"]).where(HITS.c.id.in_(batch))
+            for row in connection.execute(query).all():
+                if row.state != "cleared":
+                    self._refused_hits.discard(row.id)
+                elif row.bank == bank:
+                    cleared_ids.add(row.id)
+        return bool(_omit_credit_hits(connection, cleared_ids))
 
     def _find_unsigned(
         self, connection: Connection, bank: int
@@ -140,11 +171,9 @@ class SignatureCheck:
         if not policy.settings.four_eyes:  # `require_lists` reports a log that is not trusted
             return set(), []
         hits, payments = releases.load_decisions(connection, bank)
-        suspects = {hit_id for hit_id in hits if hits[hit_id] not in policy.releases}
+        suspects = {hit_id for hit_id in hits if not policy.has_release(hits[hit_id])}
         suspects |= self._refused_hits.intersection(hits)
-        for batch in batched(list(suspects)):  # `is_payment_signed` waits for their messages
-            digests = connection.scalars(select(BLOCKED.c.digest).where(BLOCKED.c.hit.in_(batch)))
-            suspects -= {derive_hit_id(NO_MESSAGE, digest) for digest in digests}
+        suspects = _omit_credit_hits(connection, suspects)
         return self.find_unsigned_hits(connection, bank, suspects), [
             payment for release, payment in payments.items() if not self._is_signed(policy, release)
         ]
@@ -153,7 +182,9 @@ class SignatureCheck:
         lock_policy(connection, bank)
         hit_ids, payments = self._find_unsigned(connection, bank)
         freeze_state = case((HITS.c.freeze_state == "lift", "done"), else_=HITS.c.freeze_state)
-        reopening = update(HITS).values(state="open", decided_ms=None, freeze_state=freeze_state)
+        reopening = update(HITS).values(
+            state="open", decided_ms=None, is_dormant=None, freeze_state=freeze_state
+        )
         for hit_id in hit_ids:
             change_rows(connection, Topic.RECORDS, reopening.filter_by(id=hit_id))
             is_stopped = STOPPED.c.digest.in_(select(BLOCKED.c.digest).filter_by(hit=hit_id))
@@ -175,15 +206,28 @@ class SignatureCheck:
             log.error("unsigned screening decisions were undone", bank=bank)
 
     def _is_signed(self, policy: Policy, release: Release) -> bool:
-        _, statement = policy.releases.get(release.sentence, (b"", ""))
-        return releases.is_permitted(policy, release) and statement not in self._revoked
+        is_revoked = policy.identify_release(release.sentence) in self._revoked
+        return releases.is_permitted(policy, release) and not is_revoked
 
     def _read_policy(self, connection: Connection, bank: int) -> Policy:
         """Return the bank's policy. If its log is not trusted, the result permits nothing."""
         policy = read_policy(connection, bank)
+        if policy is (trusted := self._trusted.get(bank)):
+            return policy
         if policy.needs_acceptance:
             return Policy(error="two reviewers have not accepted it yet")
         if error := policy.find_trust_error(self._pins.get(str(bank), "")):
             return Policy(error=error)
-        self._revoked |= policy.revoked
+        if trusted is None or policy.revoked is not trusted.revoked:
+            self._revoked |= policy.revoked
+        self._trusted[bank] = policy
         return policy
+
+
+def _omit_credit_hits(connection: Connection, hit_ids: set[bytes]) -> set[bytes]:
+    """Omit the hits of credits without a message, for which `is_payment_signed` waits."""
+    return hit_ids - {
+        derive_hit_id(NO_MESSAGE, digest)
+        for batch in batched(hit_ids)
+        for digest in connection.scalars(select(BLOCKED.c.digest).where(BLOCKED.c.hit.in_(batch)))
+    }

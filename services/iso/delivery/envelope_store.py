@@ -302,7 +302,8 @@ class EnvelopeStore:
             for row, (item, _) in zip(rows, valid, strict=True)
             if isinstance(item, AnnouncedPayment)
         ]
-        return messages, rows, self.offers.gate.build_requests(payments, checked.returned)
+        offered = {offer.key for offer in checked.offers}
+        return messages, rows, self.offers.gate.build_requests(payments, checked.returned, offered)
 
     def _insert_records(
         self,

@@ -37,7 +37,7 @@ from tallystick.services.compliance.cases.unlisted_hits import (
     derive_hit_id,
     hold_credit,
 )
-from tallystick.services.compliance.screening.hits import clear_hit, load_hits
+from tallystick.services.compliance.screening.hits import clear_hit, has_bank, load_hits
 from tallystick.services.database.cursor import (
     first_block_position,
 )
@@ -255,7 +255,8 @@ class LostMessages:
     def _check_open_hits(self, snapshot: ReadSnapshot) -> tuple[list[bytes], set[CreditLeg]]:
         """Return the open hits whose messages have arrived since, and the credits without one."""
         query = select(BLOCKED.c.hit, BLOCKED.c.digest).join(HITS, HITS.c.id == BLOCKED.c.hit)
-        rows = snapshot.connection.execute(query.filter_by(bank=self._bank, state="open")).all()
+        query = query.filter_by(state="open", is_dormant=None).where(has_bank(self._bank))
+        rows = snapshot.connection.execute(query).all()
         payments, hit_ids, unresolved = snapshot.tables.payments.c, [], set[CreditLeg]()
         for batch in batched(
             row for row in rows if row.hit == derive_hit_id(NO_MESSAGE, row.digest)

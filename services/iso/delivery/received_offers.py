@@ -143,7 +143,8 @@ class ReceivedOffers:
                 and offer_store.restore_acceptance(connection, row.key, at_ms, until_ms)
             ):
                 restored.append(InboundMessage(row, structs.replace(item[0], until_ms=until_ms)))
-        add_requests(connection, self.vault, [*self.gate.build_requests(restored, {}).values()])
+        requests = self.gate.build_requests(restored, {}, {message.row.key for message in restored})
+        add_requests(connection, self.vault, [*requests.values()])
 
     async def publish(self) -> None:
         """Write the files of new offers, if the hub reads a folder."""

@@ -39,6 +39,7 @@ from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.interbank import OFFERS, PASSED
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
+from tallystick.services.iso.screening.customer_sides import mark_customers
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tallystick.services.iso.screening.returned_parties import Originals, read_originals
 from tallystick.services.iso.screening.unapplied_credits import (
@@ -47,6 +48,7 @@ from tallystick.services.iso.screening.unapplied_credits import (
 )
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Row, State
+from tallystick.services.iso.store.offer_store import fetch_offers
 from tallystick.services.personal_data.person_keys import KEY_LIST
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.batches import batched
@@ -125,11 +127,16 @@ class DeliveryGate:
             self._caught_up_ms = restored_ms
 
     def build_requests(
-        self, messages: Sequence[InboundMessage], originals: Originals
+        self,
+        messages: Sequence[InboundMessage],
+        originals: Originals,
+        offered: Collection[Key] = (),
     ) -> dict[Key, ScreeningRequest]:
-        """Return requests that have new messages screened while their payments are on the way."""
+        """Return requests that have new messages screened while their payments are on the way.
+        `offered` has the keys of the instant payments.
+        """
         screened = messages if self._is_enabled else ()
-        return {item.row.key: self._build_request(item, originals) for item in screened}
+        return {item.row.key: self._build_request(item, originals, offered) for item in screened}
 
     def build_late_requests(
         self,
@@ -272,10 +279,19 @@ class DeliveryGate:
 
     def _rebuild_request(self, snapshot: ReadSnapshot, message: InboundMessage) -> ScreeningRequest:
         source = snapshot, self._vault, message.row.key.bank
-        return self._build_request(message, read_originals(*source, [message.payment]))
+        offered = fetch_offers(snapshot.connection, [message.row.key])
+        return self._build_request(message, read_originals(*source, [message.payment]), offered)
 
-    def _build_request(self, message: InboundMessage, originals: Originals) -> ScreeningRequest:
-        original = originals.get(message.row.key.id, ())
+    def _build_request(
+        self, message: InboundMessage, originals: Originals, offered: Collection[Key]
+    ) -> ScreeningRequest:
+        parties = mark_customers(
+            message.payment.name,
+            extract_parties(message.payment.document),
+            originals.get(message.row.key.id, ()),
+            is_incoming=True,
+            is_instant=message.row.key in offered,
+        )
         return ScreeningRequest(
             key=message.request_key,
             bank=self._bank,
@@ -283,7 +299,7 @@ class DeliveryGate:
             position=None,
             until_ms=message.payment.until_ms,
             people=message.row.people,
-            parties=extract_parties(message.payment.document) + original,
+            parties=parties,
             commitment=message.row.root,
         )
 

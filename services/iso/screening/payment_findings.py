@@ -29,6 +29,7 @@ from tallystick.services.sql.batches import batched
 
 _OUTGOING_HITS: Final = (
     select(BLOCKED.c.payment, BLOCKED.c.hit, HITS.c.state, BLOCKED.c.digest, HITS.c.decided_ms)
+    .add_columns(HITS.c.is_dormant)
     .join_from(BLOCKED, HITS, HITS.c.id == BLOCKED.c.hit)
     .outerjoin(STOPPED, STOPPED.c.digest == BLOCKED.c.digest)
     .where(STOPPED.c.digest.is_(None) | (STOPPED.c.account == STOPPED.c.payer))
@@ -43,6 +44,7 @@ class PaymentHit(NamedTuple):
     state: HitState
     digest: bytes
     decided_ms: int | None
+    is_dormant: bool | None = None
 
 
 class MissingResults(NamedTuple):
@@ -91,7 +93,7 @@ def read_payment_hits(
     hits = defaultdict[bytes, list[PaymentHit]](list)
     for batch in batched(set[bytes]().union(*attempts.values())):
         for row in connection.execute(query.where(BLOCKED.c.payment.in_(batch))):
-            hits[row.payment].append(PaymentHit(row.hit, row.state, row.digest, row.decided_ms))
+            hits[row.payment].append(PaymentHit(*row[1:]))
     return {id_: [hit for attempt in attempts[id_] for hit in hits[attempt]] for id_ in ids}
 
 

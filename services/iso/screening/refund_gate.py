@@ -10,9 +10,11 @@ from typing import Final, TypeAlias
 
 from sqlalchemy import Connection
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.errors import Refused
+from tallystick.services.compliance.restores.dormant_hits import wake_hits
 from tallystick.services.compliance.screening.lists import list_versions
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.tables.ledger import id_suffix
@@ -212,6 +214,8 @@ class RefundGate:
     ) -> dict[bytes, Screening]:
         read = self.books.database.read
         hits = await read(payment_findings.read_payment_hits, self.payer, ids)
+        if dormant := {hit.id for group in hits.values() for hit in group if hit.is_dormant}:
+            await self.books.database.write(wake_hits, self.vault, self.bank, dormant, unix_ms())
         valid_ids = set[bytes]()
         if cleared := {
             hit.id for group in hits.values() for hit in group if hit.state == "cleared"

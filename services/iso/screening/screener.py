@@ -36,6 +36,7 @@ from tallystick.services.compliance.screening.signed_log import read_policy
 from tallystick.services.compliance.screening.stopped_payments import find_undecided_ids
 from tallystick.services.iso.messages.message_ids import derive_conflict_key, is_payment_message
 from tallystick.services.iso.messages.payment_status import HELD, REJECTED, Verdict
+from tallystick.services.iso.screening.customer_sides import mark_customers
 from tallystick.services.iso.screening.delivery_gate import DeliveryGate
 from tallystick.services.iso.screening.listed_debtors import ListedDebtors
 from tallystick.services.iso.screening.named_parties import extract_parties, names_both_customers
@@ -143,7 +144,7 @@ class MessageScreening:
             batch, requests = list(islice(payments, REFUSED_BATCH_SIZE)), []
             for row, message in zip(encrypt_messages(self._vault, batch, {}), batch, strict=True):
                 key = attempt_request_key(payer, derive_conflict_key(row.key, message))
-                names = row.people, extract_parties(message.canonical)
+                names = row.people, mark_customers(message.name, extract_parties(message.canonical))
                 requests.append(ScreeningRequest(key, self._bank, payer, None, now_ms, *names))
             return requests
 
@@ -235,8 +236,10 @@ class MessageScreening:
     ) -> ScreeningRequest:
         parties = extract_parties(message.canonical)
         # A return that names both customers does not depend on its original's message.
-        if LOST_NAMES not in original or not names_both_customers(parties):
-            parties += original
+        if LOST_NAMES in original and names_both_customers(parties):
+            original = ()
+        is_instant = self.is_instant(row, message)
+        parties = mark_customers(message.name, parties, original, is_instant=is_instant)
         payer, people = split_request_key(key)[0], split_subject_ids(row.people)
         return ScreeningRequest(key, self._bank, payer, None, until_ms, people, parties)
 

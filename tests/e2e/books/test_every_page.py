@@ -365,6 +365,16 @@ def sign_screening_decisions(site: Site) -> None:
         user.choose_keystore(ANNA)
         user.press("Sign and submit", "case_file")
         user.sees("has approved clearing")
+    bank.hit(bank.customer(), "Tovar Mirelnik", 42_00)
+    for person, button in (ANNA, "Review selected"), (BEN, "Review this batch"):
+        with site.visit_with_token(token, person) as user:
+            user.open("/hits?sort=weakest&select=all", "hits")
+            user.press(button, "hit_batch")
+            user.sees("Tovar Mirelnik")
+            user.fill(**{"batch-reason": "Other birth dates."})
+            user.press("Clear", "hit_batch")
+            user.press("Sign and submit", "hits")
+            user.sees("Signed by Anna" if person is ANNA else "No hits await")
     for person in (ANNA, BEN):
         with site.visit_with_token(token, person) as user:
             user.open("/cases", "cases")

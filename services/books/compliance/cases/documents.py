@@ -237,12 +237,67 @@ class ScreeningChange(Struct, frozen=True, kw_only=True):
     signed_by: list[str]
     names: list[str]
     """Every listed name and identifier that the change removes or alters."""
+    removals: list[str] = []
+    """The entries that would no longer be listed."""
+    corrections: list[str] = []
+    """The entries that stay listed, with other names, details or ids."""
 
 
 class ScreeningChanges(Struct, frozen=True, kw_only=True):
     """The changes of screening that wait for signatures."""
 
     changes: list[ScreeningChange]
+
+
+class OpenHitMatch(Struct, frozen=True, kw_only=True):
+    """A list entry that a hit's party matches."""
+
+    list_name: str
+    entry_id: str
+    listed_name: str
+    score: int
+    reasons: list[str]
+    facts: list[CaseAlertFact]
+
+
+class OpenHit(Struct, frozen=True, kw_only=True):
+    """A sanctions hit that awaits a decision."""
+
+    id: Hex
+    case: int
+    found_ms: int
+    screened_name: str
+    facts: list[CaseAlertFact]
+    matches: list[OpenHitMatch]
+    can_batch: bool
+    """False for a freeze or a missing message, which is decided in its case."""
+
+
+class WaitingHitBatch(Struct, frozen=True, kw_only=True):
+    """A batch of hits that one reviewer has signed."""
+
+    hits: list[str]
+    """The first 12 digits of each hit's id."""
+    signed_by: str
+
+
+class OpenHits(Struct, frozen=True, kw_only=True):
+    """Up to 100 open hits."""
+
+    hits: list[OpenHit]
+    total: int
+    next: int | None = None
+    """Pass this as `offset` to get the next page."""
+    batches: list[WaitingHitBatch] = []
+    statement: str | None = None
+    """With `ids`, if your bank requires signatures: the text to sign to clear these hits."""
+
+
+class HitBatchResult(Struct, frozen=True, kw_only=True):
+    """The result of a decision on several hits."""
+
+    waiting: int
+    """How many of the hits stay open until a second officer clears them."""
 
 
 class OpenedCase(Struct, frozen=True, kw_only=True):

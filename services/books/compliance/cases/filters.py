@@ -10,6 +10,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.query_parameters import parse_account_param, parse_int_param
 from tallystick.services.compliance.alerts import AlertSource
 from tallystick.services.compliance.cases.access_log_queries import AccessQuery
+from tallystick.services.compliance.cases.hit_queue import HitOrder
 from tallystick.services.compliance.cases.queries import CaseQuery
 from tallystick.services.compliance.cases.views import CaseOutcome
 from tallystick.services.database.store.access_log import AccessAction
@@ -36,6 +37,12 @@ def parse_case_query(fields: Mapping[str, str], period: Period) -> CaseQuery:
         cursor=fields.get("cursor", ""),
         limit=parse_int_param(fields.get("limit", "50"), "limit"),
     )
+
+
+def parse_hit_page(fields: Mapping[str, str]) -> tuple[HitOrder, int]:
+    """Parse the order and the offset of a page of hits, or raise `Refused(BAD_REQUEST)`."""
+    order = parse_enum_field(HitOrder, fields, "sort") or HitOrder.OLDEST
+    return order, parse_int_param(fields.get("offset", "0"), "offset")
 
 
 def parse_access_query(fields: Mapping[str, str], period: Period) -> AccessQuery:

@@ -4,7 +4,7 @@ A case is released only after its access log entry is durable.
 """
 
 import asyncio
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 from aiohttp import hdrs, web
 from pydantic import Field, StrictInt
@@ -36,13 +36,16 @@ from tallystick.services.books.compliance.cases.filters import (
     Period,
     parse_case_number,
     parse_case_query,
+    parse_hit_page,
 )
 from tallystick.services.books.compliance.cases.serializers import (
     serialize_case_file,
     serialize_case_summary,
     serialize_changes,
+    serialize_open_hit,
 )
 from tallystick.services.books.compliance.cases.sheets import build_sheet
+from tallystick.services.compliance.cases import hit_batches
 from tallystick.services.compliance.cases.actions import (
     CaseAction,
     CaseChange,
@@ -50,6 +53,7 @@ from tallystick.services.compliance.cases.actions import (
     open_case,
 )
 from tallystick.services.compliance.cases.filing import file_alerts
+from tallystick.services.compliance.cases.hit_queue import list_open_hits
 from tallystick.services.compliance.cases.queries import list_cases, load_case_file
 from tallystick.services.compliance.cases.signed_changes import (
     decide_change,
@@ -104,6 +108,69 @@ class ScreeningChangeDecision(Model):
     id: str
     signature: str | None
     """Your EIP-712 signature on the change's statement, in hex, or null to decline the change."""
+
+
+class HitBatchDecision(Model):
+    """A decision on up to 100 open hits."""
+
+    action: Literal["clear_hit", "confirm_hit"]
+    hits: list[str]
+    """The hits' ids, or at least the first 12 digits of each."""
+    text: str
+    """The reason, up to 4,000 characters."""
+    signature: str = ""
+    """For `clear_hit`, if the hits have a `statement`: your EIP-712 signature on it, in hex."""
+
+
+@ROUTES.add(
+    "list_open_hits",
+    "GET /v1/hits",
+    OFFICERS,
+    query={
+        "sort": "oldest (default), weakest, strongest, name or entry.",
+        "offset": "The value of `next` from the previous page.",
+        "ids": "Return exactly these hits, separated by commas, and the statement that clears them.",
+    },
+    refusals=(*_LIST_REFUSALS, RejectReason.BAD_FIELD),
+)
+async def get_open_hits(request: web.Request) -> documents.OpenHits:
+    """List your bank's oldest 2,500 open sanctions hits, and the batches that need a second
+    signature. The token must also have the `read:own` scope.
+    """
+    deps, officer, query = request.app[BOOKS], _require_officer(request), request[QUERY]
+    read, vault, bank = deps.books.database.read, deps.books.keys, officer.bank
+    await file_alerts(deps.books, deps.now_ms(), batches_max=1)
+    await request.app[RECORDER].record_view(
+        officer.viewer, request.path, request.query_string, deps.now_ms()
+    )
+    if "ids" in query:
+        review = await read(hit_batches.review_batch, vault, bank, query["ids"].split(","))
+        hits = list(map(serialize_open_hit, review.hits))
+        return documents.OpenHits(hits=hits, total=len(hits), statement=review.statement)
+    queue = await read(list_open_hits, vault, bank, *parse_hit_page(query))
+    batches = await read(hit_batches.list_waiting_batches, bank)
+    return documents.OpenHits(
+        hits=list(map(serialize_open_hit, queue.hits)),
+        total=queue.total,
+        next=queue.next,
+        batches=[documents.WaitingHitBatch(**batch._asdict()) for batch in batches],
+    )
+
+
+@ROUTES.add(
+    "decide_hits", "POST /v1/hits", OFFICERS, request=HitBatchDecision, refusals=LOOKUP_REFUSALS
+)
+async def decide_hits(request: web.Request) -> documents.HitBatchResult:
+    """Clear or confirm several open hits with one reason, all or none. Confirming freezes your own
+    customers. The token must also have the `read:own` scope.
+    """
+    deps, officer = request.app[BOOKS], _require_officer(request)
+    body = await parse_json_body(request, HitBatchDecision)
+    decision = hit_batches.BatchDecision(
+        body.hits, body.action == "clear_hit", body.text, body.signature
+    )
+    waiting_count = await hit_batches.decide_batch(deps.books, officer, decision, deps.now_ms())
+    return documents.HitBatchResult(waiting=waiting_count)
 
 
 @ROUTES.add("list_screening_changes", "GET /v1/screening-changes", OFFICERS, query={})

@@ -1,10 +1,13 @@
 """Serializes cases for the API and for exports."""
 
+from collections.abc import Iterable
+
 from msgspec import UNSET, structs
 
 from tallystick.services.books.api.serializers import build_document
 from tallystick.services.books.compliance.cases import documents
 from tallystick.services.compliance.alerts import AlertSide
+from tallystick.services.compliance.cases.hit_queue import QueuedHit
 from tallystick.services.compliance.cases.signed_changes import WaitingChange
 from tallystick.services.compliance.cases.views import (
     AlertView,
@@ -53,6 +56,26 @@ def serialize_changes(changes: list[WaitingChange]) -> documents.ScreeningChange
     )
 
 
+def serialize_open_hit(queued: QueuedHit) -> documents.OpenHit:
+    hit = queued.hit
+    return documents.OpenHit(
+        id=hit.id.hex(),
+        case=queued.case_number,
+        found_ms=hit.found_ms,
+        screened_name=hit.party.display_name,
+        facts=_serialize_facts(hit.party.facts),
+        matches=[
+            build_document(documents.OpenHitMatch, match, facts=_serialize_facts(match.details))
+            for match in hit.matches
+        ],
+        can_batch=hit.is_list_match,
+    )
+
+
+def _serialize_facts(facts: Iterable[tuple[str, str]]) -> list[documents.CaseAlertFact]:
+    return [documents.CaseAlertFact(label=label, value=value) for label, value in facts]
+
+
 def _serialize_flow(money_flow: MoneyFlow, customer: bytes = b"") -> documents.CaseMoneyFlow:
     flows = [
         build_document(
@@ -74,7 +97,7 @@ def _serialize_alert(alert: AlertView) -> documents.CaseAlert:
         documents.CaseAlert,
         alert,
         reasons=details.reasons,
-        facts=[documents.CaseAlertFact(label=label, value=value) for label, value in details.facts],
+        facts=_serialize_facts(details.facts),
         screened_name=details.screened_name or None,
         hit=details.hit or None,
     )

@@ -13,6 +13,7 @@ from tallystick.services.compliance.alerts import (
     NewAlert,
     raise_alerts,
 )
+from tallystick.services.compliance.screening.hits import ListMatch
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.endpoints import Endpoints, Silent
@@ -23,6 +24,7 @@ from tests.books.mule_scenario import LISTED_NAME, build_mule_scenario
 from tests.unit.wallet.books_network import build_network_file
 
 STORY = build_mule_scenario()
+MATCHES = (ListMatch("eu", "4711", b"1", "VELKAS, Dorian", 91, (), ()),)
 
 
 @pytest.fixture
@@ -32,7 +34,7 @@ def harness(tmp_path, monkeypatch):
         write_durably, account = harness.database.write_durably, STORY.mule.account
         harness.run(write_durably(raise_alerts, [STORY.make_fan_in_alert()]))
         harness.hit = harness.run(
-            write_durably(STORY.store_sanctions_hit, harness.vault, account)
+            write_durably(STORY.store_sanctions_hit, harness.vault, account, MATCHES)
         ).hex()
         details = AlertDetails((), (("Entry", "1"),) * BRACKETS_MAX, LISTED_NAME, harness.hit)
         later_ms = STORY.fake_ledger.now_ms + 1
@@ -41,7 +43,7 @@ def harness(tmp_path, monkeypatch):
         )
         harness.run(write_durably(raise_alerts, [second_alert], harness.vault))
         harness.other = harness.run(
-            write_durably(STORY.store_sanctions_hit, harness.vault, None)
+            write_durably(STORY.store_sanctions_hit, harness.vault, None, MATCHES)
         ).hex()
         harness.officer = harness.token("read:own compliance", ALDER, sub="anna.keller")
 
@@ -92,6 +94,20 @@ def test_officer_can_list_confirm_and_clear_hits(harness):
     assert "/v1/cases/1" in [entry["subject"] for entry in log if entry["action"] == "view"]
 
 
+def test_batch_shows_every_hit_and_asks_before_it_decides(harness):
+    run, ids, reason = harness.command, (harness.hit[:12], harness.other), ("--reason", "Checked.")
+    code, table = run("queue", "--sort", "weakest")
+    assert (code, ids[0] in table, "2 of 2 open hits" in table) == (0, True, True)
+    code, output = run("clear-batch", *ids, *reason)
+    assert (code != 0, output.count(f"{LISTED_NAME} (case")) == (True, 2)
+    birch = harness.token("read:own compliance", BIRCH)
+    assert "no open hit" in run("clear-batch", *ids, *reason, "--yes", token=birch)[1]
+    assert "Hits confirmed: 1." in run("confirm-batch", ids[0], *reason, "--yes")[1]
+    assert "no open hit" in run("clear-batch", *ids, *reason, "--yes")[1]
+    assert "Hits cleared: 1." in run("clear-batch", ids[1], *reason, "--yes")[1]
+    assert list_hit_states(harness, "--all") == [(2, "cleared", 1), (1, "confirmed", 2)]
+
+
 def test_decision_requires_reason_and_bank_officer(harness):
     run, hit, reason = harness.command, harness.hit, ("--reason", "A namesake.")
     assert list_hit_states(harness) == [(1, "open", 2), (2, "open", 1)]
@@ -132,8 +148,8 @@ def test_decision_is_signed_with_the_named_officers_keystore(tmp_path, monkeypat
     monkeypatch.setattr("tallystick.wallet.keys.external.open_signer", lambda path, _: path)
     options = WalletOptions(network=tmp_path, name="olga-berg")
     with pytest.raises(BadFile, match="must be signed"):
-        hits._load_reviewer_key(options)
+        hits.load_reviewer_key(options)
     keystore = tmp_path / "wallets" / "olga-berg.keystore.json"
     keystore.parent.mkdir()
     keystore.touch()
-    assert hits._load_reviewer_key(options) == keystore
+    assert hits.load_reviewer_key(options) == keystore

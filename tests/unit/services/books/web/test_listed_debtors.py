@@ -1,16 +1,25 @@
-"""A listed debtor stays stopped after the bank disables instant payments."""
+"""A listed debtor stays stopped after the bank disables instant payments, confirms or restores."""
 
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
+import pytest
 from sqlalchemy import update
 
+from tallystick.services.books.backup.screening_state import (
+    merge_screening_state,
+    read_lists_and_hits,
+)
+from tallystick.services.compliance.cases.customer_freezes import read_freezes
 from tallystick.services.database.tables.gateway import MESSAGES, State
+from tallystick.services.database.tables.screening import HITS
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.store import message_store
+from tests.books.ledgers import ALDER
 from tests.books.receiving_bank import WRITER, open_receiving_bank
+from tests.books.silent_restores import back_up, has_current_lists, start_witness
 from tests.unit.network.iso20022.samples import UETR, parse_single_message
 from tests.unit.services.iso.instant_samples import build_instant
 
@@ -37,25 +46,82 @@ def route_without_instant_payments(gateway, payment):
     return verdict.reason
 
 
+def reject_instant_payment(gateway):
+    run, database, payer = gateway.run, gateway.database, gateway.account.account
+    gateway.bank.import_name(NAME)
+    text = build_instant(UETR, gateway.ledger.now_ms).replace("Müller &amp; Söhne", NAME)
+    message = parse_single_message(text := text.replace("BANKDEFF", "BANKFRPP"))
+    assert run(gateway.returns._intake.ingest_file([text.encode()])).rejection is None
+    (row,) = run(database.read(message_store.find_messages, [derive_message_key(message)])).values()
+    payment = row, message
+    assert not gateway.screening.debtors.may_have_stops
+    gateway.screening.is_instant = lambda *_: True  # as if signed before the setting changed
+    run(gateway.screening.screen_rejected(payer, [payment], {row.number: Verdict("RJCT")}))
+    end = update(MESSAGES).values(state=int(State.ENDED))
+    run(database.write(lambda connection: connection.execute(end).rowcount))
+    gateway.screen()
+    return payment
+
+
+def is_frozen(gateway):
+    freezes = gateway.run(gateway.harness.books.run_query(read_freezes, ALDER))
+    return gateway.vault.search_persons(NAME)[0] in freezes
+
+
 def test_stop_outlasts_the_setting_until_officers_decide(tmp_path):
     with open_receiving_bank(tmp_path) as gateway:
-        run, database, payer = gateway.run, gateway.database, gateway.account.account
-        gateway.bank.import_name(NAME)
-        text = build_instant(UETR, gateway.ledger.now_ms).replace("Müller &amp; Söhne", NAME)
-        message = parse_single_message(text := text.replace("BANKDEFF", "BANKFRPP"))
-        assert run(gateway.returns._intake.ingest_file([text.encode()])).rejection is None
-        (row,) = run(
-            database.read(message_store.find_messages, [derive_message_key(message)])
-        ).values()
-        payment = row, message
-        assert not gateway.screening.debtors.may_have_stops
-        gateway.screening.is_instant = lambda *_: True  # as if signed before the setting changed
-        run(gateway.screening.screen_rejected(payer, [payment], {row.number: Verdict("RJCT")}))
-        end = update(MESSAGES).values(state=int(State.ENDED))
-        run(database.write(lambda connection: connection.execute(end).rowcount))
-        gateway.screen()
+        payment = reject_instant_payment(gateway)
         assert route_without_instant_payments(gateway, payment) == "MS03"
+        unmark = update(HITS).values(stops_debtor=None)  # as an earlier release records it
+        gateway.run(gateway.database.write(lambda connection: connection.execute(unmark).rowcount))
         gateway.restart()
         assert route_without_instant_payments(gateway, payment) == "MS03"
         gateway.bank.decide(NAME, "clear_hit")
         assert route_without_instant_payments(gateway, payment) == "AC03"
+
+
+def test_confirming_freezes_the_customer_until_the_hit_is_cleared(tmp_path):
+    with open_receiving_bank(tmp_path) as gateway:
+        bank, payment = gateway.bank, reject_instant_payment(gateway)
+        licence = {"freeze": "no", "no_freeze_reason": "A licence."}
+        bank.decide(NAME, "confirm_hit", **licence)
+        assert (is_frozen(gateway), route_without_instant_payments(gateway, payment)) == (
+            False,
+            "MS03",
+        )
+        restore = back_up(gateway)
+        bank.decide(NAME, "confirm_hit")
+        assert "already frozen" in bank.decide(NAME, "confirm_hit", **licence).text
+        start_witness(gateway)
+        restore()
+        start_witness(gateway)
+        assert is_frozen(gateway)
+        bank.entries.clear()  # a freeze outlasts the listing
+        bank.import_name("ANOTHER, Person")
+        as_creditor = (
+            "<IBAN>FR1420041010050500013M02606</IBAN>",
+            "<Othr><Id>370400440532013000</Id></Othr>",
+        )
+        credit = gateway.announce("Henrike Aldous", edit=lambda text: text.replace(*as_creditor))
+        gateway.scenario.seal("received", credit.raw)
+        gateway.work()
+        assert not gateway.is_delivered(credit)
+        bank.decide(NAME, "clear_hit")
+        gateway.work(4)
+        assert (is_frozen(gateway), gateway.is_delivered(credit)) == (False, True)
+
+
+@pytest.mark.parametrize("is_store_lost", [False, True])
+def test_restore_keeps_a_stop_or_reports_its_loss(tmp_path, is_store_lost):
+    with open_receiving_bank(tmp_path) as gateway:
+        restore, payment = back_up(gateway), reject_instant_payment(gateway)
+        start_witness(gateway)
+        old_state = gateway.run(gateway.database.read(read_lists_and_hits))
+        restore()
+        if not is_store_lost:
+            gateway.run(gateway.database.write(merge_screening_state, gateway.vault, old_state))
+        start_witness(gateway)
+        gateway.restart()
+        gateway.bank.import_name("ANOTHER, Person")
+        assert has_current_lists(gateway) is not is_store_lost
+        assert is_store_lost or route_without_instant_payments(gateway, payment) == "MS03"

@@ -4,7 +4,7 @@ import asyncio
 from unittest.mock import Mock
 
 import pytest
-from sqlalchemy import delete, insert, select, text
+from sqlalchemy import insert, text
 
 from localnet.waiting import TIMEOUT_S
 from tallystick.deploy.compliance.checks import _BankChecks
@@ -19,9 +19,7 @@ from tallystick.services.compliance.screening.hits import (
     ScreenedParty,
     add_hit,
 )
-from tallystick.services.compliance.screening.lists import read_current_digest
 from tallystick.services.database.tables.restores import IDENTITY
-from tallystick.services.database.tables.user_data import STORE_METADATA
 from tallystick.services.fraud.screening.administration import read_bank_status
 from tallystick.services.iso.identity import Identity
 from tallystick.services.iso.inquiries.payment_finder import PaymentFinder
@@ -30,10 +28,10 @@ from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.status.lookups import PaymentUse, Unused
 from tallystick.services.iso.store.store_ownership import acquire
 from tallystick.services.personal_data.identifiers import iban_identifier
-from tallystick.services.personal_data.tables import STORE
 from tallystick.services.sql.connections import open_database
 from tests.books.ledgers import ALDER
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
+from tests.books.silent_restores import back_up, has_current_lists, start_witness
 from tests.unit.network.iso20022.samples import UETR
 
 NAME = "Ravenko Stellmire"
@@ -45,38 +43,12 @@ def gateway(tmp_path):
         yield receiving_bank
 
 
-def back_up(gateway):
-    """Return a function that puts the bank's own records back, without telling any service."""
-    tables = {**STORE.tables, **STORE_METADATA.tables}.values()
-
-    def read_rows(connection):
-        return [connection.execute(select(table)).mappings().all() for table in tables]
-
-    def write_rows(connection):
-        for table, rows in zip(tables, backup, strict=True):
-            connection.execute(delete(table))
-            if rows:
-                connection.execute(insert(table), rows)
-
-    backup = gateway.run(gateway.database.read(read_rows))
-    return lambda: gateway.run(gateway.database.write(write_rows))
-
-
-def start_witness(gateway, name="fraud", database=None):
-    witness = RestoreWitness(
-        database or gateway.database, gateway.vault, gateway.folder / name, True
-    )
-    gateway.run(witness.start())
-    return witness
-
-
-def has_current_lists(gateway, database=None):
-    return gateway.run((database or gateway.database).read(read_current_digest, ALDER)) is not None
-
-
 def test_lost_confirmation_reopens_the_hit_once(gateway):
+    def keep_account(text):
+        return text.replace("DE89370400440532013000", "DE02120300000000202051")
+
     gateway.bank.import_name(NAME)
-    gateway.receive(NAME)
+    gateway.receive(NAME, edit=keep_account)
     gateway.bank.decide(NAME, "clear_hit")
     gateway.work()
     assert gateway.close_case(NAME, "false_positive").status == 303
@@ -94,7 +66,8 @@ def test_lost_confirmation_reopens_the_hit_once(gateway):
         1,
         0,
     )
-    listed, clean = gateway.receive(NAME), gateway.receive("Henrike Aldous")
+    assert (status.dormant_count, gateway.bank.read_json("/v1/cases")["total"]) == (1, 0)
+    listed, clean = gateway.receive(NAME, edit=keep_account), gateway.receive("Henrike Aldous")
     assert not gateway.is_delivered(clean)
     gateway.bank.import_name("ANOTHER, Person")
     start_witness(gateway, "standby")

@@ -102,6 +102,38 @@ async def test_list_change_and_new_entry_are_screened_once(bank, parties, monkey
     ]
 
 
+async def test_rescreening_resumes_after_a_restart_and_wraps_after_a_list_change(
+    bank, parties, monkeypatch
+):
+    def record_page(*arguments):
+        page, cursor = read_page(*arguments)
+        screened.extend(party.name for party in page)
+        return page, cursor
+
+    def restart():
+        bank.background = rescreening.BackgroundScreening(bank.screener, lambda: clock_ms)
+
+    screened, read_page = [], rescreening.bank_parties.read_directory_page
+    monkeypatch.setattr(rescreening.bank_parties, "read_directory_page", record_page)
+    monkeypatch.setattr(rescreening, "PAGE_SIZE", 1)
+    monkeypatch.setattr(rescreening, "REPORT_INTERVAL_MS", 0)
+    for holder, name in (parties.own, "Ada"), (parties.payee, "Bo"), (parties.twin, "Cy"):
+        await bank.name(holder, name)
+    clock_ms = parties.fake_ledger.now_ms + 2 * rescreening.LATE_ENTRY_MS
+    await bank.publish_list(BRINEHOLM)
+    for _ in range(2):
+        restart()
+        await bank.background.screen_directories()
+    await bank.publish_list(VARNIK)
+    await bank.run_until_idle()
+    assert (len(set(screened[:3])), screened[3:]) == (3, screened[:2])
+    monkeypatch.setattr(parties.fake_ledger, "now_ms", clock_ms)
+    await bank.name(parties.birch, "Oskel Varnik", CREDITOR_IBAN)  # while the service is down
+    restart()
+    await bank.run_until_idle()
+    assert (screened[5:], len(await bank.read_alerts())) == (["Oskel Varnik"], 1)
+
+
 async def test_clean_result_is_cached_until_entry_or_list_changes(bank, parties, monkeypatch):
     await bank.name(parties.payee, "Corner Bakery", CREDITOR_IBAN)
     await bank.name(parties.twin, "Brineholm Bank")

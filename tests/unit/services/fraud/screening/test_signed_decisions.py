@@ -5,7 +5,6 @@ import pytest
 from msgspec.structs import replace
 from sqlalchemy import delete, insert, select, update
 
-from tallystick import LocalSigner
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank.signing_setup import update_log
 from tallystick.network.wire.errors import Refused
@@ -13,14 +12,13 @@ from tallystick.services.books.backup.screening_state import (
     merge_screening_state,
     read_lists_and_hits,
 )
-from tallystick.services.compliance.cases import signed_changes
-from tallystick.services.compliance.cases.actions import CaseAction, CaseChange, change_case
-from tallystick.services.compliance.cases.filing import file_alerts
+from tallystick.services.compliance.cases.actions import CaseAction
 from tallystick.services.compliance.cases.queries import load_case_file
 from tallystick.services.compliance.screening import hits, lists, signed_log
 from tallystick.services.compliance.screening.policy import (
     Acceptance,
     Appointment,
+    Batch,
     Delisting,
     Entry,
     Policy,
@@ -28,98 +26,29 @@ from tallystick.services.compliance.screening.policy import (
     Settings,
     Start,
 )
+from tallystick.services.compliance.screening.releases import build_clearance
 from tallystick.services.database.tables.screening import HITS, LISTS, LOG
-from tallystick.services.database.visibility import Viewer, require_officer
+from tallystick.services.fraud.screening import signature_check
 from tallystick.services.fraud.screening.embargoes import read_embargoes, replace_embargoes
 from tallystick.services.fraud.screening.entries import ListEntry, encode_entries
 from tallystick.services.fraud.screening.list_import import remove_list
-from tallystick.services.fraud.screening.screener import Screener
 from tallystick.wallet.core.screening_statements import compute_statement_digest
 from tests.books.ledgers import ALDER
+from tests.unit.services.fraud.screening.review_desk import (
+    EVE,
+    MALLORY,
+    OFFICER,
+    OLGA,
+    OMAR,
+    OTHERS,
+    SETTINGS,
+    desk,
+    sign,
+)
 from tests.unit.services.fraud.screening.screening_bank import VARNIK
 from tests.unit.services.fraud.screening.screening_requests import bank, parties
 
-__all__ = ["bank", "parties"]  # fixtures
-
-OLGA, OMAR, EVE, MALLORY = (LocalSigner.generate() for _ in range(4))
-OFFICER = require_officer(Viewer("token:olga", participant=ALDER), compliance=True)
-SETTINGS = Settings(four_eyes=True, screening_threshold=80, require_payee_name=True)
-OTHERS = [ListEntry(name, "organization", name) for name in ("Quarnwick", "Zandovar", "Tolvermere")]
-
-
-def sign(signer, statement):
-    return signer.sign(compute_statement_digest(statement)).hex()
-
-
-class Desk:
-    """A bank with one listed payee, its operator and its reviewers."""
-
-    def __init__(self, bank, parties):
-        self.bank, self.parties, self.pin = bank, parties, ""
-        self.read, self.write = bank.database.read, bank.database.write_durably
-
-    async def set_up(self, reviewers=(OLGA, OMAR), **changes):
-        keys = {signer.key.hex(): signer.key for signer in reviewers}
-        arguments = self.bank.vault, ALDER, replace(SETTINGS, **changes), keys, self.pin
-        self.pin = await self.write(update_log, *arguments)
-        await self.restart()
-
-    async def restart(self, threshold=80, **options):
-        bank, pins = self.bank, {str(ALDER): self.pin}
-        bank.screener = Screener(bank.books, bank.vault, threshold, pins=pins, **options)
-        await bank.screener.reload_lists()
-
-    async def is_hit(self):
-        await self.bank.screener.reload_lists()
-        return await self.bank.is_hit(self.parties.own, self.parties.payee)
-
-    async def sweep(self):
-        await self.bank.screener.signatures.undo_unsigned_decisions(self.bank.database)
-
-    async def execute(self, *arguments):
-        await self.write(lambda connection: connection.execute(*arguments))
-
-    async def save(self, *tables):
-        """Return a function that puts these tables' current rows back."""
-        rows = await self.read(lambda db: [db.execute(select(t)).mappings().all() for t in tables])
-
-        async def put_back():
-            for table, saved in zip(tables, rows, strict=True):
-                await self.execute(delete(table))
-                await self.execute(insert(table), list(map(dict, saved)))
-
-        return put_back
-
-    async def decide(self, signature="", action=CaseAction.CLEAR_HIT):
-        await file_alerts(self.bank.books, 1)
-        case = await self.bank.books.run_query(load_case_file, OFFICER, 1)
-        change = CaseChange(action, "Checked.", alert=case.alerts[0].id, signature=signature)
-        await change_case(self.bank.books, OFFICER, 1, change, 2)
-
-    async def clear(self, *signers):
-        with pytest.raises(signed_log.SignatureRequired) as required:
-            await self.decide()
-        signatures = [sign(signer, required.value.statement) for signer in signers]
-        for signature in signatures:
-            await self.decide(signature)
-        return signatures
-
-    async def approve(self, *signers):
-        (change,) = await self.read(signed_changes.list_changes, ALDER)
-        for signer in signers or (OLGA, OMAR):
-            signature = signer and sign(signer, change.statement)
-            await signed_changes.decide_change(self.bank.books, OFFICER, change.id, signature, 2)
-        return change
-
-
-@pytest.fixture
-async def desk(bank, parties):
-    await bank.publish_list(VARNIK, *OTHERS)
-    await bank.name(parties.payee, "Oskel Varnick")
-    desk = Desk(bank, parties)
-    await desk.set_up()
-    assert await desk.is_hit()
-    return desk
+__all__ = ["bank", "desk", "parties"]  # fixtures
 
 
 async def test_clearance_needs_two_reviewers_keys_and_outlives_their_departure(desk):
@@ -221,6 +150,48 @@ async def test_unsigned_removals_never_keep_out_a_new_entry(desk):
     await desk.bank.publish_list(VARNIK, OTHERS[1])
     assert await desk.bank.is_hit(desk.parties.own, desk.parties.twin)
     assert (await desk.read(lists.list_versions))[0].entries == 1 + len(OTHERS + fillers)
+
+
+async def test_truncated_list_is_refused_while_a_removal_waits(desk):
+    fillers = [ListEntry(f"F{n}", "organization", f"Tolvermere {n}") for n in range(24)]
+    for count in (24, 23):
+        await desk.bank.publish_list(*fillers[:count])
+    with pytest.raises(OperationalError, match="has 12 entries, but the one in force has 23"):
+        await desk.bank.publish_list(*fillers[:12])
+    await desk.bank.publish_list(*fillers[:13])
+
+
+async def test_removals_and_corrections_are_listed_apart(desk):
+    renamed, renumbered = replace(OTHERS[0], name="Quarnwyck"), replace(OTHERS[1], id="Z2")
+    await desk.bank.publish_list(replace(VARNIK, birth_dates=("1962",)), renamed, renumbered)
+    change = await desk.approve()
+    assert change.removals == ["Tolvermere (Tolvermere)"]
+    assert change.corrections == [
+        "VARNIK, Oskel (7) is now listed as VARNIK, Oskel, with another type, date of birth or country",
+        "Quarnwick (Quarnwick) is now listed as Quarnwyck",
+        "Zandovar (Zandovar) now has the id Z2",
+    ]
+
+
+async def test_logged_release_with_invalid_signatures_clears_nothing(desk):
+    (hit,) = await desk.read(hits.list_uncleared_hits, desk.bank.vault, ALDER)
+    for change in build_clearance(hit), Batch([build_clearance(hit)]):
+        statement = (await desk.read(signed_log.read_policy, ALDER)).build_statement(change)
+        signatures = [bytes.fromhex(sign(signer, statement))[:64] for signer in (OLGA, OLGA, EVE)]
+        await desk.write(signed_log.append_entry, ALDER, change, *signatures)
+        await desk.execute(update(HITS).values(state="cleared", decided_ms=1))
+        assert await desk.is_hit() is None
+        await desk.sweep()
+        assert await desk.is_hit()
+
+
+async def test_unused_unsigned_clearance_is_undone_within_the_interval(desk, monkeypatch):
+    monkeypatch.setattr(signature_check, "monotonic", lambda: 0)
+    await desk.sweep()
+    await desk.execute(update(HITS).values(state="cleared", decided_ms=1))
+    monkeypatch.setattr(signature_check, "monotonic", lambda: signature_check.SWEEP_INTERVAL_S)
+    await desk.sweep()
+    assert (await desk.read(hits.count_hits, ALDER))["open"] == 1
 
 
 async def test_altered_entry_counts_as_a_removal_but_a_new_alias_does_not(desk):

@@ -1,0 +1,71 @@
+"""Puts back the freezes and stops of a hub's customers, of which the ledger has no record."""
+
+from datetime import UTC, datetime
+from typing import NamedTuple
+
+from sqlalchemy import Connection, select
+
+from tallystick.services.compliance.cases.unlisted_hits import raise_hit_alert
+from tallystick.services.compliance.screening import hits
+from tallystick.services.compliance.screening.lists import LOST_FREEZE
+from tallystick.services.database.tables.screening import HITS
+from tallystick.services.personal_data.vault import Vault
+
+
+class AccountStop(NamedTuple):
+    """An uncleared hit that stops an account at the gateway."""
+
+    hit: bytes
+    bank: int
+    found_ms: int
+
+
+def read_account_stops(
+    connection: Connection,
+) -> tuple[frozenset[AccountStop], frozenset[AccountStop]]:
+    """Return the freezes, and the stops of debtors who have tried to make an instant payment."""
+    query = select(*HITS.c["id", "bank", "found_ms"]).where(hits.IS_ACTIVE)
+    freezes = connection.execute(
+        query.where(HITS.c.account.in_((hits.ANY_ACCOUNT, LOST_FREEZE)))
+    ).all()
+    debtors = connection.execute(query.where(HITS.c.stops_debtor)).all()
+    return frozenset(map(AccountStop._make, freezes)), frozenset(map(AccountStop._make, debtors))
+
+
+def reinstate_stops(
+    connection: Connection,
+    vault: Vault,
+    freezes: frozenset[AccountStop],
+    debtors: frozenset[AccountStop],
+    now_ms: int,
+) -> bool:
+    """Apply each lost stop again, or open a hit in its place if its own is gone too.
+
+    Return whether any was lost. The caller must then reopen the decisions.
+    """
+    has_lost = False
+    for stop in sorted(freezes | debtors):
+        query = select(HITS.c.account, HITS.c.stops_debtor).filter_by(id=stop.hit)
+        if (row := connection.execute(query).first()) is None:
+            _open_placeholder(connection, vault, stop, stop in freezes, now_ms)
+            has_lost = True
+        elif row.account != LOST_FREEZE:
+            account = hits.ANY_ACCOUNT if stop in freezes else row.account
+            stops_debtor = stop in debtors or row.stops_debtor
+            if (account, stops_debtor) != tuple(row):
+                hits.update_hit(connection, stop.hit, account=account, stops_debtor=stops_debtor)
+                has_lost = True
+    return has_lost
+
+
+def _open_placeholder(
+    connection: Connection, vault: Vault, stop: AccountStop, is_freeze: bool, now_ms: int
+) -> None:
+    name = f"Customer frozen at {datetime.fromtimestamp(stop.found_ms / 1_000, UTC):%F %T} UTC"
+    party = hits.ScreenedParty(name, "lost freeze")
+    hit = hits.add_hit(connection, vault, stop.bank, party, (), stop.found_ms, stop.hit)
+    hits.update_hit(connection, hit.id, account=LOST_FREEZE)
+    reason = "Freeze the customer again, clear this hit, and then import the lists."
+    if not is_freeze:
+        reason = f"The debtor of a failed instant payment had a hit since that time. {reason}"
+    raise_hit_alert(connection, vault, stop.bank, hit, "Freeze lost in a restore", reason, now_ms)

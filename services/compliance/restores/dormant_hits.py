@@ -1,0 +1,75 @@
+"""Reopens cleared hits after a restore, and shows each to the officers only when it matters.
+
+A dormant hit is open, so every check stops its party, even in an earlier release. It just has no
+alert until a payment needs the decision.
+"""
+
+from collections.abc import Collection, Iterator
+from typing import Final
+
+from sqlalchemy import Connection, case, select, tuple_, update
+
+from tallystick.services.compliance.cases.unlisted_hits import UNAPPLIED, raise_hit_alert
+from tallystick.services.compliance.screening.hits import ANY_ACCOUNT, has_bank, load_hits
+from tallystick.services.compliance.screening.requests import split_request_key
+from tallystick.services.compliance.screening.stopped_payments import FINAL_STATES
+from tallystick.services.database.tables.alerts import ALERTS
+from tallystick.services.database.tables.cases import CASES
+from tallystick.services.database.tables.gateway import MESSAGES
+from tallystick.services.database.tables.screening import BLOCKED, HITS, REQUESTS, STOPPED
+from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.batches import batched
+
+_TITLE: Final = "Reopened after a restore"
+_WARNING: Final = (
+    "This hit was cleared, but the database was restored, and a later decision may have been lost."
+)
+_STOPPING_HITS: Final = select(BLOCKED.c.hit).join(STOPPED, STOPPED.c.digest == BLOCKED.c.digest)
+
+
+def reopen_cleared_hits(connection: Connection, vault: Vault, bank: int, now_ms: int) -> None:
+    """Reopen a bank's cleared hits. Those that stop nothing yet become dormant."""
+    held_ids = set(connection.scalars(_STOPPING_HITS.where(STOPPED.c.state == "held")))
+    needed_ids = set(_iter_needed_ids(connection))
+    freeze_state = case((HITS.c.freeze_state == "lift", "done"))  # which keeps the freeze
+    reopening = update(HITS).values(state="open", is_dormant=True, freeze_state=freeze_state)
+    cleared_ids = connection.scalars(select(HITS.c.id).filter_by(bank=bank, state="cleared")).all()
+    for batch in batched(cleared_ids):
+        hits = load_hits(connection, vault, bank, batch)
+        unerased_people = vault.filter_not_erased(hit.person for hit in hits)
+        hits = [
+            hit
+            for hit in hits
+            if hit.person in unerased_people and (hit.party.role != UNAPPLIED or hit.id in held_ids)
+        ]
+        connection.execute(reopening.where(HITS.c.id.in_([hit.id for hit in hits])))
+        needed_ids.update(hit.id for hit in hits if hit.freeze_state or not hit.is_list_match)
+    wake_hits(connection, vault, bank, needed_ids, now_ms)
+
+
+def wake_hits(
+    connection: Connection, vault: Vault, bank: int, ids: Collection[bytes], now_ms: int
+) -> None:
+    """Ask the officers to decide those of these hits that are dormant."""
+    waking = update(HITS).where(has_bank(bank), HITS.c.is_dormant).values(is_dormant=None)
+    for batch in batched(ids):
+        statement = waking.where(HITS.c.id.in_(batch)).returning(HITS.c.id)
+        for hit in load_hits(connection, vault, bank, connection.scalars(statement).all()):
+            raise_hit_alert(connection, vault, bank, hit, _TITLE, _WARNING, now_ms)
+
+
+def _iter_needed_ids(connection: Connection) -> Iterator[bytes]:
+    """Yield the hits that stop an account, or that have an unfinished payment or an open case."""
+    stops_account = HITS.c.stops_debtor | (HITS.c.account == ANY_ACCOUNT)
+    yield from connection.scalars(select(HITS.c.id).where(stops_account))
+    yield from connection.scalars(_STOPPING_HITS.where(STOPPED.c.state.not_in(FINAL_STATES)))
+    open_cases = select(CASES.c.bank, CASES.c.number).where(CASES.c.closed_ms.is_(None))
+    is_in_open_case = tuple_(ALERTS.c.bank, ALERTS.c.case_number).in_(open_cases)
+    people = select(ALERTS.c.person).where(is_in_open_case | ALERTS.c.case_number.is_(None))
+    yield from connection.scalars(select(HITS.c.id).where(HITS.c.person.in_(people)))
+    undelivered = select(REQUESTS.c.key).where(REQUESTS.c.commitment.is_not(None))
+    payment_ids = {split_request_key(key)[1] for key in connection.scalars(undelivered)}
+    unanswered = select(MESSAGES.c.key).where(MESSAGES.c.due_ms.is_not(None))
+    payment_ids.update(connection.scalars(unanswered))
+    for batch in batched(payment_ids):
+        yield from connection.scalars(select(BLOCKED.c.hit).where(BLOCKED.c.payment.in_(batch)))

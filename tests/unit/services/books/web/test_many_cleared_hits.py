@@ -1,0 +1,76 @@
+"""The database's work for a hit, its pages and its decision does not grow with earlier hits."""
+
+from contextlib import contextmanager
+from itertools import count
+
+from sqlalchemy import Engine, event, insert, select
+
+from tallystick.services.compliance.cases.closing import close_cleared_cases
+from tallystick.services.database.tables.alerts import ALERTS
+from tallystick.services.database.tables.cases import CASES
+from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
+from tests.books.receiving_bank import open_receiving_bank
+from tests.books.silent_restores import start_witness
+
+NAME = "Ravenko Stellmire"
+COPIES = 3_000
+STEPS_PER_TICK = 1_000
+
+
+def copy_history(connection):
+    """Copy the rows of one cleared hit, with new ids."""
+    for table in HITS, BLOCKED, STOPPED, ALERTS, CASES:
+        row = connection.execute(select(table)).mappings().first()
+        ids = {"id", "hit", "key", "digest", "payment", "person", "customer"}.intersection(row)
+        numbers = {"number", "case_number", "position"}.intersection(row)
+        copies = [
+            {**row, **dict.fromkeys(ids, number.to_bytes(16)), **dict.fromkeys(numbers, number)}
+            for number in range(100, 100 + COPIES)
+        ]
+        connection.execute(insert(table), copies)
+
+
+@contextmanager
+def record_scans():
+    """Yield the statements for which SQLite takes more steps than there are copies."""
+    scans = set()
+
+    def count_steps(_connection, cursor, statement, *_):
+        ticks = count(1)
+
+        def tick():
+            if next(ticks) * STEPS_PER_TICK > COPIES:
+                scans.add(" ".join(statement.split()))
+
+        cursor.connection.set_progress_handler(tick, STEPS_PER_TICK)
+
+    event.listen(Engine, "before_cursor_execute", count_steps)
+    try:
+        yield scans
+    finally:
+        event.remove(Engine, "before_cursor_execute", count_steps)
+
+
+def handle_hit(gateway):
+    incoming, officer = gateway.receive(NAME), gateway.bank.sign_in()
+    (hit,) = gateway.bank.read_json("/v1/hits")["hits"]
+    for path in "/", "/cases", "/hits", "/compliance", f"/cases/{hit['case']}":
+        assert officer.open(path).status == 200
+    gateway.run(gateway.database.read(gateway.screening.debtors.find_stopped, []))
+    start_witness(gateway)
+    officer.send("/hits", action="clear_hit", hits=hit["id"], text="A namesake.")
+    for open_count in 1, 0:  # the case waits for the release
+        gateway.run(close_cleared_cases(gateway.harness.books, 2**50 - open_count * 2**30))
+        assert gateway.bank.read_json("/v1/cases")["total"] == open_count
+        gateway.work()
+    assert gateway.is_delivered(incoming)
+
+
+def test_no_statement_reads_the_cleared_hits(tmp_path):
+    with open_receiving_bank(tmp_path) as gateway:
+        gateway.bank.import_name(NAME)
+        handle_hit(gateway)
+        gateway.run(gateway.database.write(copy_history))
+        with record_scans() as scans:
+            handle_hit(gateway)
+        assert not scans, "\n".join(scans)
