@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
-from sqlalchemy import Connection, func, select
+from sqlalchemy import Connection, select
 
 from tallystick.services.compliance.cases.freezes import read_credit_freezes
 from tallystick.services.compliance.screening.freeze_scope import find_freeze_subjects
@@ -260,25 +260,13 @@ def read_directory_parties(
     return _build_parties(AccountHolders(snapshot), bank, current)
 
 
-def read_recent_entry_ids(
-    connection: Connection, bank: int, within_ms: int, known_ids: Collection[bytes]
-) -> set[bytes] | None:
-    """Return the ids of the entries that were added within this time of the newest one, or None
-    if they are still the `known_ids` ones.
+def read_newest_entry_ids(connection: Connection, bank: int, limit: int) -> set[bytes]:
+    """Return the highest ids of a bank's entries.
 
     Ids start with their writer's clock, so an entry can become visible after one with a higher id.
     """
-    ids_query = select(PAYEES.c.id).filter_by(owner=bank)
-    newest_id = connection.scalar(ids_query.order_by(PAYEES.c.id.desc()).limit(1))
-    if newest_id is None:
-        return None
-    # An entry id starts with its creation time in milliseconds, as six bytes.
-    since_ms = max(0, int.from_bytes(newest_id[:6]) - within_ms)
-    recent_query = ids_query.where(PAYEES.c.id >= since_ms.to_bytes(6))
-    count = connection.scalar(select(func.count()).select_from(recent_query.subquery()))
-    if newest_id in known_ids and count == len(known_ids):
-        return None
-    return set(connection.scalars(recent_query))
+    query = select(PAYEES.c.id).filter_by(owner=bank).order_by(PAYEES.c.id.desc())
+    return set(connection.scalars(query.limit(limit)))
 
 
 def count_unnamed_accounts(

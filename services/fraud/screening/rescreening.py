@@ -48,7 +48,9 @@ CREDIT_INTERVAL_S: Final = 2.0
 RETRY_DELAY_S: Final = 5.0
 RESCREEN_MS: Final = 24 * 3_600_000
 LATE_ENTRY_MS: Final = 300_000
-"""How much older than the newest entry a new entry may be. The daily pass finds older ones."""
+"""How long after its id's time an entry may become visible. The daily pass finds later ones."""
+NEWEST_MAX: Final = 500
+"""Number of the newest entries that each step compares. Larger imports are followed by a cursor."""
 REQUEST_MARGIN_MS: Final = 600_000
 """How long a request outlives its payment's deadline, to allow for clock differences."""
 
@@ -65,9 +67,21 @@ class _DirectoryScan:
     """The ids of the newest entries, by which later additions are recognized."""
     added: list[bytes] = field(default_factory=list)
     missed_after: bytes | None = None
-    """The cursor through the entries that were added while no service ran, until their end."""
+    """The cursor through the entries that were added in bulk, or while no service ran."""
     reported_ms: int = 0
     is_in_force: bool = False
+
+    def note_newest(self, ids: set[bytes]) -> None:
+        """Queue the additions among the newest entries, or start the cursor if there are more."""
+        new_ids, self.recent = sorted(ids - self.recent), ids
+        is_cut_off = len(ids) == NEWEST_MAX and min(ids) in new_ids
+        if not is_cut_off and len(self.added) < NEWEST_MAX:
+            self.added += new_ids
+        elif new_ids:
+            cursor = (
+                self.full_pass.additions_after if self.missed_after is None else self.missed_after
+            )
+            self.missed_after = min(cursor, new_ids[0][:-1])
 
     @property
     def has_more(self) -> bool:
@@ -193,12 +207,7 @@ class BackgroundScreening:
         recent_since = max(0, self._clock_ms() - LATE_ENTRY_MS).to_bytes(6)
         if scan is None or scan.lists is not lists:
             scan = self._scans[bank] = await read(_start_scan, bank, lists, scan)
-        recent_ids = await read(
-            bank_parties.read_recent_entry_ids, bank, LATE_ENTRY_MS, scan.recent
-        )
-        if recent_ids is not None:
-            scan.added += sorted(recent_ids - scan.recent)
-            scan.recent = recent_ids
+        scan.note_newest(await read(bank_parties.read_newest_entry_ids, bank, NEWEST_MAX))
         if new_ids := scan.added[:PAGE_SIZE]:
             parties = await self._books.run_query(
                 bank_parties.read_directory_parties, self._vault, bank, new_ids
@@ -301,7 +310,7 @@ def _start_scan(
 ) -> _DirectoryScan:
     """Resume the stored pass after a restart, or else begin one where the last one stands."""
     basis = lists.digest, lists.threshold, read_restored_ms(connection)
-    recent = bank_parties.read_recent_entry_ids(connection, bank, LATE_ENTRY_MS, ()) or set()
+    recent = bank_parties.read_newest_entry_ids(connection, bank, NEWEST_MAX)
     last_pass = previous.full_pass if previous else load_pass(connection, bank)
     if previous is None and last_pass is not None and last_pass.basis == basis:
         return _DirectoryScan(lists, last_pass, recent, missed_after=last_pass.additions_after)

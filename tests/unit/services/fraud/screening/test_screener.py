@@ -134,6 +134,16 @@ async def test_rescreening_resumes_after_a_restart_and_wraps_after_a_list_change
     assert (screened[5:], len(await bank.read_alerts())) == (["Oskel Varnik"], 1)
 
 
+async def test_more_new_entries_than_one_step_compares_are_all_screened(bank, parties, monkeypatch):
+    monkeypatch.setattr(rescreening, "NEWEST_MAX", 2)
+    await bank.publish_list(VARNIK)
+    await bank.run_until_idle()
+    for holder, name in (parties.own, "Oskel"), (parties.payee, "Oskell"), (parties.twin, "Oskal"):
+        await bank.name(holder, f"{name} Varnik")
+    await bank.run_until_idle()
+    assert len(await bank.read_alerts()) == 3
+
+
 async def test_clean_result_is_cached_until_entry_or_list_changes(bank, parties, monkeypatch):
     await bank.name(parties.payee, "Corner Bakery", CREDITOR_IBAN)
     await bank.name(parties.twin, "Brineholm Bank")
