@@ -1,11 +1,11 @@
 """Break one bank's instances and database under steady traffic, and check that no payment suffers.
 
-The bank has two instances of each service, and PostgreSQL under Patroni. Both banks' hubs send
+The bank has two instances of each service, and PostgreSQL under Patroni. Three banks' hubs send
 payments, files, pain.001 orders, recalls and returns over HTTPS. Every kind of fault occurs at
 least once. Three kinds lose data while payments are held, queued, awaiting approval and in flight.
 Parties are listed and frozen meanwhile, and officers confirm or clear their hits, some late.
 Afterwards, each stored message must be blocked or have one final status, which agrees with the
-ledger, and each clean payment its delivery and notifications. The example hub keeps both banks'
+ledger, and each clean payment its delivery and notifications. The example hub keeps each bank's
 books: each debit must end as one credit, refund or block, and the balances must reconcile. The seed
 fixes the traffic and the faults, but not their timing. Installing the servers requires root.
 """
@@ -36,6 +36,7 @@ from localnet.waiting import TIMEOUT_S, wait_until
 
 ACCIDENTS: Final = {"restore": restore_backup, "lossy-failover": lose_commits, "gap": open_gap}
 FAULTS: Final = ("destroy", "kill", "freeze", "cut", "failover", "restart", *ACCIDENTS)
+INCOMING_FILE_SIZE: Final = 2
 EXAMPLES_MAX: Final = 5
 VALIDITY_S: Final = 600
 """The network's longest validity. A payment's deadline, which is at least half of it, must outlast
@@ -120,6 +121,7 @@ class Campaign:
             sanctions.send_stopped_payments()
             pending.add()
             traffic.send_file(bank.bic, file_size)
+            self._send_incoming_files(INCOMING_FILE_SIZE)
             traffic.send_instant_payments()
             time.sleep(self.rng.uniform(0.2, 1.0 + file_size / 400))
         if fault != "gap":
@@ -152,12 +154,17 @@ class Campaign:
         if rng.random() < 0.7:
             self.traffic.send_file(bank.bic, file_size, victim.get_relay_port(bank.gateway_port))
         else:
-            self.traffic.send_file(network.bank_a.bic, file_size)
+            self._send_incoming_files(file_size)
         self.sanctions.send_stopped_payments()
         self.traffic.send_instant_payments()
         time.sleep(rng.uniform(0.0, 0.2 + file_size / 400))
         self._disrupt(fault, victim, service)
         bank.wait_until_ready()
+
+    def _send_incoming_files(self, size: int) -> None:
+        """Have all other banks pay at once, so that their envelopes can share a commit."""
+        for bic in self.traffic.list_counterparties(self.traffic.network.bank_b.bic):
+            self.traffic.send_file(bic, size)
 
     def _disrupt(self, fault: str, victim: BankInstance, service: str) -> None:
         network, downtime_s = self.traffic.network, self.rng.uniform(0.0, self.outage_s / 6)
@@ -223,6 +230,7 @@ def main(arguments: list[str]) -> int:
             options.confidential,
             options.validity,
             traffic_class=CustomerTraffic,
+            has_third_bank=True,
         ) as traffic:
             campaign = Campaign(
                 traffic,

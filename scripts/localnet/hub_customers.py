@@ -1,10 +1,11 @@
-"""Hub traffic with customers' accounts, which the example hub keeps at both banks."""
+"""Hub traffic with customers' accounts, which the example hub keeps at each bank."""
 
 import random
 import time
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import permutations
 from typing import Final
 
 from localnet.example_hub import ExampleHub, parse_messages
@@ -47,7 +48,8 @@ class CustomerTraffic(HubTraffic):
             self._examples[bank.bic] = example
             self.hubs[bank.bic].on_content = example.receive
             self._loops.append(partial(self._send_stored_messages, bank.bic))
-            self._creditors[bank.bic, TO_LEDGER] = self._open_ledger_account(bank)
+        for bank, other in permutations((network.bank_a, network.bank_b)):
+            self._creditors[bank.bic, TO_LEDGER] = self._open_ledger_account(bank, other)
             unknown = generate_customer("Petra Lindner", bank.bic, self._rng)
             self._creditors[bank.bic, TO_UNKNOWN] = unknown
 
@@ -56,17 +58,18 @@ class CustomerTraffic(HubTraffic):
         for example in self._examples.values():
             example.close()
 
-    def generate_order(self, payer: str, rng: random.Random, text: str = "Invoice") -> Order:
-        order = super().generate_order(payer, rng, text)
+    def generate_order(
+        self, payer: str, rng: random.Random, text: str = "Invoice", payee: str = ""
+    ) -> Order:
+        order = super().generate_order(payer, rng, text, payee)
         if creditor := self._creditors.get((order.creditor.bic, text)):
             order = self._payments[order.uetr] = replace(order, creditor=creditor)
         return order
 
-    def _open_ledger_account(self, bank: ProductionBank) -> Customer:
+    def _open_ledger_account(self, bank: ProductionBank, other: ProductionBank) -> Customer:
         """Return a new customer whose ledger account is in both banks' payee directories."""
         customer = generate_customer("Alice Weber", bank.bic, self._rng)
         account, _ = bank.open_customer_account(customer.name, customer.iban)
-        (other,) = (other for other in self.network.banks if other is not bank)
         other.add_payee(customer.name, account, customer.iban)
         self._accounts[account] = bank
         return customer
@@ -74,7 +77,8 @@ class CustomerTraffic(HubTraffic):
     def _deliver(self, orders: Sequence[Order], text: str, resends: bool, port: int) -> bool:
         first = orders[0]
         if first.text != TO_UNKNOWN:  # a ledger customer has one too, which must stay empty
-            self._examples[first.creditor.bic].open_accounts(order.creditor for order in orders)
+            for order in orders:
+                self._examples[order.creditor.bic].open_accounts([order.creditor])
         example = self._examples[first.debtor.bic]
         if first.text in SENT_BY_EXAMPLE:
             example.enqueue(first.debtor, text)

@@ -16,7 +16,13 @@ NAMESPACE: Final = "urn:iso:std:iso:20022:tech:xsd:"
 TRANSFER, RETURN = "pacs.008.001.08", "pacs.004.001.09"
 
 _INSTANT: Final = "<PmtTpInf><LclInstrm><Cd>INST</Cd></LclInstrm></PmtTpInf>"
-_COUNTRIES: Final = {"DE": ("Bonn", 18), "FR": ("Lyon", 23), "AT": ("Graz", 16), "ES": ("Vigo", 20)}
+_COUNTRIES: Final = {
+    "DE": ("Bonn", 18),
+    "FR": ("Lyon", 23),
+    "AT": ("Graz", 16),
+    "ES": ("Vigo", 20),
+    "IT": ("Milano", 22),
+}
 """For each country, a town and the number of IBAN digits after the check digits."""
 
 
@@ -50,6 +56,8 @@ def generate_customer(name: str, bic: str, rng: random.Random) -> Customer:
     country = bic[4:6]
     town, digits = _COUNTRIES[country]
     number = "".join(rng.choices("0123456789", k=digits))
+    if country == "IT":  # its account numbers start with a letter
+        number = f"X{number}"
     return Customer(name, town, country, build_iban(country, number), bic)
 
 

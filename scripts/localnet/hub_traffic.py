@@ -15,7 +15,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import partial
-from itertools import product
+from itertools import cycle, islice, product
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -76,7 +76,10 @@ class LedgerState(NamedTuple):
 
 
 class HubTraffic:
-    """Both hubs. Each returns a payment if it is recalled, or if its text asks for that."""
+    """The banks' hubs. Each returns a payment if it is recalled, or if its text asks for that.
+
+    The steady traffic is between the first two banks. A third takes part in the files.
+    """
 
     def __init__(self, network: ProductionNetwork, seed: int) -> None:
         self.network = network
@@ -94,6 +97,7 @@ class HubTraffic:
         self._rng, self._lock = random.Random(seed), threading.RLock()
         self._is_finished, self._is_closed = threading.Event(), threading.Event()
         self.hubs = {b.bic: HttpsHub(b, self.receive, self._is_closed) for b in network.banks}
+        self._pair = network.bank_a.bic, network.bank_b.bic
         self._customers = {bic: self._generate_customers(bic) for bic in self.hubs}
         self._payments: dict[str, Order] = {}
         self._returned: set[str] = set()
@@ -105,7 +109,7 @@ class HubTraffic:
         """The ledger accounts that the hubs' payments reach."""
 
     def start(self, per_s: float, mix: Sequence[str] = MIX) -> None:
-        """Start both hubs. Each makes `per_s` submissions a second."""
+        """Start the hubs. Each of the first two makes `per_s` submissions a second."""
         self._mix = mix
         for loop in self._loops:
             self._spawn(loop)
@@ -117,16 +121,25 @@ class HubTraffic:
         self._pool.shutdown(wait=False, cancel_futures=True)
 
     def send_file(self, payer: str, count: int, port: int = 0) -> None:
-        """Submit a file of pacs.008 messages or a pain.001, which is resent or not, by chance."""
-        orders = [self.generate_order(payer, self._rng) for _ in range(count)]
+        """Submit a file of pacs.008 messages or a pain.001, which is resent or not, by chance.
+
+        The redundant bank pays all other banks in one file, so that their answers share a commit.
+        """
+        payees = islice(cycle(self.list_counterparties(payer)), count)
+        orders = [self.generate_order(payer, self._rng, payee=payee) for payee in payees]
         is_initiation, resends = self._rng.random() < 0.5, self._rng.random() < 0.7
         self._spawn(partial(self._submit, orders, is_initiation, resends, port))
+
+    def list_counterparties(self, bic: str) -> list[str]:
+        """Return the banks that a bank pays. The redundant bank is a party to every payment."""
+        redundant = self.network.bank_b.bic
+        return [other for other in self.hubs if other != bic] if bic == redundant else [redundant]
 
     def send_payments(self, orders: Sequence[Order], port: int = 0) -> None:
         self._spawn(partial(self._submit, orders, False, True, port))
 
     def send_instant_payments(self) -> None:
-        """Send each bank one that its hub accepts, one that it refuses and one that it ignores."""
+        """Send from each bank one that is accepted, one that is refused and one that is ignored."""
         for payer in self.hubs:
             for text in hub_audit.ACCEPTED, hub_audit.REFUSED, hub_audit.IGNORED:
                 self.send_payments([self.generate_order(payer, self._rng, text)])
@@ -140,7 +153,7 @@ class HubTraffic:
 
     def has_sent_every_kind(self) -> bool:
         sent = {(order.debtor.bic, order.text) for order in [*self.sent_s]}
-        has_sent = all((bic, kind) in sent for bic in self.hubs for kind in self._mix)
+        has_sent = all((bic, kind) in sent for bic in self._pair for kind in self._mix)
         return has_sent and "ACSC" in self.count_instant_statuses()
 
     def list_unfinished(self, orders: Sequence[Order]) -> list[Order]:
@@ -245,11 +258,14 @@ class HubTraffic:
                 self.hubs[self.network.bank_b.bic].submit(request)
 
     def _read_ledger(self) -> LedgerState:
-        """Read the payments from the books of bank-a, and the rest from the nodes."""
+        """Read the payments from the other banks' books, and the rest from the nodes."""
         bics = {account: bank.bic for account, bank in self._accounts.items()}
-        path = self.network.bank_a.books_config.with_name("books.sqlite")
-        with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True, timeout=TIMEOUT_S)) as books:
-            rows = books.execute(_PAYMENTS).fetchall()
+        rows: list[tuple[str, str, str, int]] = []
+        for bank in (bank for bank in self.network.banks if bank is not self.network.bank_b):
+            uri = f"file:{bank.books_config.with_name('books.sqlite')}?mode=ro"
+            with closing(sqlite3.connect(uri, uri=True, timeout=TIMEOUT_S)) as books:
+                indexed = books.execute(_PAYMENTS).fetchall()
+            rows += (Counter(indexed) - Counter(rows)).elements()  # two banks' books can overlap
         payments = []
         for id_, payer, payee, amount_minor in rows:
             if payer in bics and payee in bics:
@@ -279,9 +295,9 @@ class HubTraffic:
         return int(primary.execute_sql(_BALANCE.format(account), "books"))
 
     def _send_steadily(self, per_s: float, mix: Sequence[str], rng: random.Random) -> None:
-        kinds, interval_s = rng.sample(mix, len(mix)), 1 / per_s / len(self.hubs)
+        kinds, interval_s = rng.sample(mix, len(mix)), 1 / per_s / len(self._pair)
         while True:
-            for kind, payer in product(kinds, self.hubs):
+            for kind, payer in product(kinds, self._pair):
                 if not self._wait_for_turn(interval_s):
                     return
                 count = rng.randint(2, 5) if kind == "pain.001" else 1
@@ -358,8 +374,10 @@ class HubTraffic:
             self._spawn(partial(self.hubs[event.bic].submit, answer))
         return event._replace(kind=hub_audit.OFFER)
 
-    def generate_order(self, payer: str, rng: random.Random, text: str = "Invoice") -> Order:
-        (payee,) = self.hubs.keys() - {payer}
+    def generate_order(
+        self, payer: str, rng: random.Random, text: str = "Invoice", payee: str = ""
+    ) -> Order:
+        payee = payee or self.list_counterparties(payer)[0]
         uetr = str(uuid.UUID(int=rng.getrandbits(128), version=4))
         customers = rng.choice(self._customers[payer]), rng.choice(self._customers[payee])
         order = Order(uetr, *customers, rng.randint(1, AMOUNT_MINOR_MAX), text)
@@ -392,6 +410,7 @@ def run_hubs(
     validity_s: int,
     python: str = sys.executable,
     traffic_class: type[HubTraffic] = HubTraffic,
+    has_third_bank: bool = False,
 ) -> Iterator[HubTraffic]:
     """Run a production network with a redundant bank, and yield its hubs, which are not started."""
     # With `keep`, each process has its own session. Linux shares the CPU between sessions, so the
@@ -401,6 +420,7 @@ def run_hubs(
         is_confidential,
         validity_s=validity_s,
         is_redundant=True,
+        has_third_bank=has_third_bank,
     )
     with ExitStack() as stack:
         stack.callback(network.stop)

@@ -9,6 +9,7 @@ up with `bank setup` and run with `bank run` (`localnet.production_bank`):
 
 On the confidential form, four operators run the validators, and each bank follows its own feed.
 With `is_redundant`, bank-b has two instances (`localnet.production_instances`) and Patroni.
+With `has_third_bank`, it also exchanges payments with bank-c, which has SQLite and one key file.
 """
 
 import shutil
@@ -32,7 +33,7 @@ from servers import patroni, postgres, softhsm
 from servers.server_folder import ServerDirectory, install_packages
 from tallystick.deploy.sandbox.founding import ASSETS
 
-CENTRAL_BANK, BANK_A, BANK_B = "central-bank", "bank-a", "bank-b"
+CENTRAL_BANK, BANK_A, BANK_B, BANK_C = "central-bank", "bank-a", "bank-b", "bank-c"
 OPERATORS: Final = (CENTRAL_BANK, "east", "south", "west")
 OPENING_BALANCE: Final = "1000000.00"
 """What each settlement account receives in EUR."""
@@ -55,6 +56,7 @@ class ProductionNetwork:
     may_install: bool = True
     """Whether to install PostgreSQL and SoftHSM if they are missing."""
     is_redundant: bool = False
+    has_third_bank: bool = False
     fallbacks: list[str] = field(default_factory=list)
     """A sentence for each of the two that bank-b does without."""
     banks: list[ProductionBank] = field(default_factory=list)
@@ -93,7 +95,10 @@ class ProductionNetwork:
         consortium, folder = self.consortium, self.consortium.folder
         self.hsm = self._create_hsm()
         safes: dict[str, RootKeySafe] = {}
-        for name, key_count in (BANK_A, 2), (BANK_B, 1):
+        key_counts = {BANK_A: 2, BANK_B: 1}
+        if self.has_third_bank:
+            key_counts[BANK_C] = 1
+        for name, key_count in key_counts.items():
             hsm = self.hsm if name == BANK_B else None
             safes[name] = RootKeySafe(folder / "ceremony" / name, folder / "offline" / name, hsm)
             consortium.root_keys[name] = safes[name].create_keys(key_count)
@@ -103,13 +108,14 @@ class ProductionNetwork:
             *(f"--asset={code}" for code in ASSETS),
         ]
         if self.is_confidential:
-            consortium.found(OPERATORS, [CENTRAL_BANK], 1, charter, (BANK_A, BANK_B))
+            consortium.found(OPERATORS, [CENTRAL_BANK], 1, charter, list(safes))
         else:
-            consortium.found((CENTRAL_BANK, BANK_B, "bank-c"), [CENTRAL_BANK], 1, charter)
+            consortium.found((CENTRAL_BANK, BANK_B, BANK_C), [CENTRAL_BANK], 1, charter)
             consortium.make_validator(consortium.admit(BANK_A))
         classes = {
             BANK_A: ProductionBank,
             BANK_B: RedundantBank if self.is_redundant else ProductionBank,
+            BANK_C: ProductionBank,
         }
         self.banks = [classes[name](consortium.parties[name], safes[name]) for name in safes]
 
@@ -126,6 +132,9 @@ class ProductionNetwork:
         self, settings: Mapping[str, object] | None = None, lists: Mapping[str, Path] | None = None
     ) -> None:
         values = {bank.name: dict(settings or {}) for bank in self.banks}
+        if self.has_third_bank:
+            values[BANK_B]["banks"] = [BANK_A, BANK_C]
+            values[BANK_C]["banks"] = [BANK_B]
         if self.hsm is not None:
             values[BANK_B]["hsm"] = self.hsm.uri(SERVICES_TOKEN, "KEY").replace(";object=KEY", "")
         if url := self.start_database():

@@ -34,7 +34,11 @@ from tallystick.network.transport.https_client import HttpsClient, pinned_tls_co
 
 LISTED: Final = "Drovenhal Shipping"
 """An invented name that both banks list."""
-LISTED_BY_BANK: Final = {"bank-a": "Korvexin Minerals", "bank-b": "Tazmerov Aviation"}
+LISTED_BY_BANK: Final = {
+    "bank-a": "Korvexin Minerals",
+    "bank-b": "Tazmerov Aviation",
+    "bank-c": "Ulmarov Freight",
+}
 """For each bank, a name that only it lists."""
 LISTED_PERSON: Final = "Ignatz Velmarkt"
 """A further name that both banks list. Its hit is confirmed, which the others' are not."""
@@ -200,7 +204,7 @@ class ProductionBank:
         ibans = {action: self.get_limited_customer(action).iban for action in _LIMITED_CUSTOMERS}
         port = self.party.first_port
         settings = founding.build_bank_settings(self.name, self.bic, port, keys, ibans)
-        settings["banks"] = [name for name in LISTED_BY_BANK if name != self.name]
+        settings["banks"] = [name for name in ("bank-a", "bank-b") if name != self.name]
         settings["lists"] |= {name: str(path) for name, path in lists.items()}
         return format_toml({**settings, "readers": ["Rui Costa"], "instant": True, **values})
 

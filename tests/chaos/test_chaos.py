@@ -32,7 +32,12 @@ VALIDITY_S = 86_400
 def test_no_fault_doubles_loses_or_declines_a_payment(tmp_path, faults, file_sizes):
     is_confidential = os.environ.get("TALLYSTICK_TEST_FORM") == "confidential"
     with run_hubs(
-        tmp_path, SEED, is_confidential, VALIDITY_S, traffic_class=CustomerTraffic
+        tmp_path,
+        SEED,
+        is_confidential,
+        VALIDITY_S,
+        traffic_class=CustomerTraffic,
+        has_third_bank=True,
     ) as traffic:
         primary = traffic.network.cluster.find_primary_server()
         assert (
@@ -51,7 +56,8 @@ def test_no_fault_doubles_loses_or_declines_a_payment(tmp_path, faults, file_siz
     print(campaign.summarize())
     assert not problems, chaos.format_problems(problems)
     assert campaign.fault_counts == dict.fromkeys(campaign.faults, 1)
-    assert len({(order.debtor.bic, order.message_type) for order in traffic.records.orders}) == 4
+    assert len({(order.debtor.bic, order.message_type) for order in traffic.records.orders}) == 5
+    assert len({(order.debtor.bic, order.creditor.bic) for order in traffic.sent_s}) == 4
     assert traffic.records.recalls
     assert traffic.records.list_blocked_orders()
     assert len({event.bic for event in traffic.records.events if "credited/" in event.id}) == 2
