@@ -17,8 +17,8 @@ from typing import Final
 
 from tallystick.node.storage.row_crypto import mark, unmarked
 
-FILTER_BYTES: Final = 16 * 1024 * 1024
-"""128 million bits. With 10 million keys, one absent key in 13 still needs a database lookup."""
+FILTER_BYTES: Final = 32 * 1024 * 1024
+"""268 million bits. With 20 million keys, one absent key in 14 still needs a database lookup."""
 
 KEYS_PER_WRITE_MAX: Final = 4_096
 """Existing keys loaded per write while the filter is first built. Takes about 3 ms."""
@@ -27,7 +27,8 @@ REBUILT_PER_WRITE: Final = 512
 
 DELETED_KEYS_MIN: Final = 1_000_000
 """Minimum number of deleted keys before a rebuild. This many cause an unnecessary database read in
-1% of lookups.
+
+0.4% of lookups.
 """
 
 

@@ -87,7 +87,7 @@ def test_filter_reports_no_key_as_absent_until_loaded(tmp_path: Path) -> None:
     previous_store.write([old_rows])
     previous_store.close()
     store = open_filtered_store(tmp_path)
-    # Hashes vary between processes. In about 1 of 300, an absent key collides with an existing one.
+    # Hashes vary between processes. In about 1 of 600, an absent key collides with an existing one.
     bits = bytearray(bloom_filter.FILTER_BYTES)
     mark(old_rows, bits)
     absent_keys = unmarked(make_rows(10_000, 10_100), bits)
