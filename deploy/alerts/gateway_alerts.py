@@ -72,6 +72,14 @@ HUB_ALARMS: Final = (
         "Too many payments are held or queued. Run `tallystick bank check`.",
     ),
     AlertRule(
+        "DirectoryStale",
+        Severity.TICKET,
+        "tallystick_iso_directory_stale == 1",
+        300,
+        "{{ $labels.node }} lacks the latest participant directory",
+        "Payments still follow the previous one. See the log.",
+    ),
+    AlertRule(
         "MessagesWait",
         Severity.TICKET,
         "tallystick_iso_oldest_seconds > 3600",

@@ -16,6 +16,8 @@ from typing import Final
 import aiohttp
 import msgspec
 
+from tallystick.deploy.bank.listed_banks import check_directory
+from tallystick.services.iso.directory.store import load_directory
 from tallystick.common.errors import OperationalError, format_error
 from tallystick.common.time_units import DAY_S
 from tallystick.deploy.bank.backup import check_last_backup
@@ -127,6 +129,7 @@ class BankChecks:
             ("ledger", _PAYMENTS, self.check_ledger),
             ("gateways", (SEND, RECEIVE), self.check_gateways),
             ("capacity", (), self.check_capacity),
+            ("directory", (), self.check_directory),
             ("screening", (SCREEN,), self.check_screening),
             ("four eyes", (SCREEN,), self.check_four_eyes),
             ("backup", (RESTORE,), self.check_backup),
@@ -250,6 +253,8 @@ class BankChecks:
 
         files = self._folder.bank_files.glob("*.json")  # a descriptor outlives its bank file
         listed = {read_bank_file(path).gateway.bank for path in files}
+        if self._gateway.directory and (signed := await admin.books.database.read(load_directory)):
+            listed = {file.gateway.bank for file in signed.bank_files}
         known = {name: card.bank for card, name in await admin.known() if card.bank in listed}
         findings = list(await asyncio.gather(*(check(bank, name) for name, bank in known.items())))
         findings += [
@@ -280,6 +285,15 @@ class BankChecks:
                 )
                 remedy = "Fund the account, start the fraud service, or review the held payments."
                 yield (SEND,), warning_finding("capacity", message, remedy)
+
+    def check_directory(self) -> Iterator[Result]:
+        async def read_findings(books: Books) -> list[Finding]:
+            member = PartyFolder.load(self._folder.path).name
+            return await books.run_query(check_directory, self._settings, member)
+
+        if self._gateway.directory:
+            findings = query_books(load_fraud(self._folder.fraud_config), read_findings)
+            yield from (((), finding) for finding in findings)
 
     def check_screening(self) -> Iterator[Result]:
         """Run the checks of `compliance check`, with the remedies that apply to a `bank.toml`."""

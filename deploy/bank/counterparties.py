@@ -158,7 +158,8 @@ class Counterparties:
             entries = await self._store.find_payees(bic_identifier(file.bic))
             accounts = {entry.payee.account for entry in entries}
             is_listed = accounts == {file.settlement_account}
-            if is_listed and file == copies.get(bank) and await self._is_trusted(file.gateway):
+            is_imported = is_listed and file == copies.get(bank)
+            if is_imported and await self._descriptors.is_trusted(file.gateway):
                 continue
             description = (
                 f"Pay {file.bic} to the settlement account of {self._name(bank)} ({file.name}), "
@@ -304,17 +305,10 @@ class Counterparties:
                 accepted[bank] = file
         return accepted
 
-    async def _is_trusted(self, descriptor: GatewayDescriptor) -> bool:
-        try:
-            trusted = await self._descriptors.get_approved_descriptor(descriptor.bank)
-        except Refused:
-            return False
-        return trusted.made_ms >= descriptor.made_ms
-
     async def _import(self, file: BankFile, previous: BankFile | None) -> None:
         store = self._store
         name = self._name(file.gateway.bank)
-        if not await self._is_trusted(file.gateway):
+        if not await self._descriptors.is_trusted(file.gateway):
             try:
                 await self._descriptors.trust(file.gateway)
             except Refused as error:

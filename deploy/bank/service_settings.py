@@ -148,6 +148,7 @@ def _build_gateway_settings(
         "safe_refunds": settings.safe_refunds or None,
         "structured_addresses": settings.structured_addresses or None,
         "schedule_orders": settings.schedule_orders or None,
+        **_build_directory_settings(context),
         "may_wait": True,
         "hold_back_hits": True,
         "request_approval": True,
@@ -157,6 +158,17 @@ def _build_gateway_settings(
         ]
         or None,
     }
+
+
+def _build_directory_settings(context: SetupContext) -> dict[str, Any]:
+    if not context.settings.directory:
+        return {}
+    exchange = _locate_exchange(context, context.folder.gateway_config)
+    return {"directory": True, "exchange": exchange, "banks": list(context.settings.banks) or None}
+
+
+def _locate_exchange(context: SetupContext, config: Path) -> str:
+    return os.path.relpath(context.settings.exchange, config.parent.resolve())
 
 
 def _plan_file(

@@ -214,6 +214,8 @@ class BankSettings:
     """Like `hsm`, but only for the issuer's key. A bank with `hsm` and `[reserve]` needs it."""
     reserve: ReserveSettings | None = None
     """For an issuer: the RTGS account that backs its asset."""
+    directory: bool = False
+    """Whether the governor's signed directory, once published, assigns the BICs. New files set it."""
 
     @property
     def account_signers(self) -> dict[str, str]:

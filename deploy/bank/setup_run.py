@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from tallystick.deploy.bank.listed_banks import ListedCounterparties
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank import access_setup, service_settings, store_setup, token_renewal
 from tallystick.deploy.bank.counterparties import Counterparties, OwnFile
@@ -154,7 +155,8 @@ class SetupRun:
         context = self.context = store.context
         self._store, self._keys, self._report = store, keys, report
         self._first_changes = books_changes
-        self.counterparties = Counterparties(store)
+        counterparties = ListedCounterparties if context.settings.directory else Counterparties
+        self.counterparties = counterparties(store)
         self.own_file = OwnFile(store)
         self.accounts: dict[str, str] = {}
         """The id of each account that exists, by its purpose."""

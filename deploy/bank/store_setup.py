@@ -53,7 +53,7 @@ T = TypeVar("T")
 
 _SETTINGS_BY_FEATURE_LEVEL: Final = {
     1: ("four_eyes", "instant", "payment_id", "schedule_orders", "structured_addresses"),
-    2: ("safe_refunds", "screening.instant_exempt_lists"),
+    2: ("directory", "safe_refunds", "screening.instant_exempt_lists"),
 }
 """The settings that a running instance below each level would disregard."""
 

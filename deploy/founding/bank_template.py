@@ -31,6 +31,9 @@ gateway = {gateway}
 exchange = {exchange}
 # banks = [{banks}]
 
+# Once the governor publishes a directory there, it decides which bank has which BIC.
+directory = true
+
 # No one member of staff can pay, change a rule, clear a sanctions hit or weaken screening.
 four_eyes = true
 # payers = ["Tara Novak"]             # exceptions, who pay alone within the gateway's limits

@@ -43,7 +43,7 @@ from tallystick.server.http.route import Handler, Route, RouteTable
 from tallystick.server.http.schemas import Readiness
 from tallystick.server.http.version import installed_version
 from tallystick.services.database.tables.gateway import State
-from tallystick.services.iso import outbox_api
+from tallystick.services.iso import directory_api, outbox_api
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.delivery.peer_client import PATH
 from tallystick.services.iso.delivery.responses import GatewayResponses
@@ -113,7 +113,8 @@ FORWARDED_HANDLER: web.AppKey[Handler] = web.AppKey("forwarded_handler")
 
 def list_routes() -> tuple[Route, ...]:
     """Return all of the gateway's routes."""
-    return (*outbox_api.ROUTES, *ROUTES, *common_routes.LIVENESS, *common_routes.DESCRIPTION)
+    own_routes = *outbox_api.ROUTES, *ROUTES, *directory_api.ROUTES
+    return (*own_routes, *common_routes.LIVENESS, *common_routes.DESCRIPTION)
 
 
 def make_iso_app(
@@ -134,6 +135,7 @@ def make_iso_app(
     app[GATEWAY_PARTS] = parts
     app[outbox_api.OUTBOX] = parts.outbox
     app[outbox_api.BANK] = parts.bank
+    app[directory_api.DATABASE] = parts.database
     app[OPENAPI] = defer_document(routes, installed_version(), API_DESCRIPTION)
     return app
 

@@ -169,6 +169,14 @@ class IsoConfig:
     """Whether the bank pays its hub's return of a payment to a customer's ledger account, although
     the customer keeps that money. Without `safe_refunds`, it always does.
     """
+    directory: bool = False
+    """Whether the gateway applies the participant directory that the governor signs."""
+    exchange: Path = Path("../exchange")
+    """With `directory`: the folder in which directory.json and the banks' files arrive."""
+    banks: tuple[str, ...] = ()
+    """With `directory`: the names of the banks to pay. If empty, every listed bank is paid."""
+    imported_bank_files: Path = Path("../banks")
+    """With `directory`: the copies that `bank setup` has imported, whose routes it replaces."""
 
     @property
     def limits(self) -> LimitTable:

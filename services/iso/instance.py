@@ -15,6 +15,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
+from tallystick.services.iso.directory.watch import DirectoryWatch
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.ids import AccountId
@@ -81,6 +82,7 @@ class RunningGateway:
     offers: OfferStatuses
     instant_inbox: Inbox | None
     reports: ReportPages
+    directory: DirectoryWatch | None
 
     async def run(self) -> None:
         """Run until cancelled or a task fails, and then drain."""
@@ -110,7 +112,7 @@ class RunningGateway:
         jobs = self.delivery, self.notifier, self.lost_messages, self.indexer, self.returns
         await _run_together(
             job.run()
-            for job in (*jobs, self.backlog, self.freezes, self.offers, self.reports)
+            for job in (*jobs, self.backlog, self.freezes, self.offers, self.reports, self.directory)
             if job
         )
 

@@ -72,12 +72,20 @@ class GatewayMetrics:
             "1 while new payments wait because too many are held or queued.",
             registry=registry,
         )
-        self.ready = Gauge("tallystick_iso_ready", "1 while `/readyz` succeeds.", registry=registry)
+        self._add_health_metrics(registry)
+        self._add_instant_metrics(registry)
         for status in ("ACSC", "RJCT", "PDNG"):
             self.responses.labels(status)
         for reason in REASONS:
             self._rejections.labels(reason)
-        self._add_instant_metrics(registry)
+
+    def _add_health_metrics(self, registry: CollectorRegistry) -> None:
+        self.ready = Gauge("tallystick_iso_ready", "1 while `/readyz` succeeds.", registry=registry)
+        self.directory_stale = Gauge(
+            "tallystick_iso_directory_stale",
+            "1 while the latest participant directory cannot be applied. One instance reports it.",
+            registry=registry,
+        )
 
     def _add_backlog_metrics(self, registry: CollectorRegistry) -> None:
         self._waiting = Gauge(

@@ -14,6 +14,8 @@ from typing import Final
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
+from tallystick.services.iso.directory.watch import DirectoryWatch
+from tallystick.services.iso.directory.store import find_known_accounts
 from tallystick.common.address import HostPort
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
@@ -145,6 +147,8 @@ async def _serve(config: IsoConfig, source: Path, on_ready: Callable[[str], None
     async with open_gateway(config, source) as gateway:
         address = ""
         await gateway.monitor.check_startup_credentials()
+        if gateway.directory is not None:
+            await gateway.directory.start()
         if config.listen:
             listen = HostPort.parse(config.listen)
             port = await gateway.server.start(listen.host, listen.port)
@@ -243,6 +247,7 @@ async def _assemble_gateway(
         statuses,
         instant_inbox,
         inquiries.pages,
+        DirectoryWatch(config, books, wallet, vault, bank, metrics) if config.directory else None,
     )
 
 
@@ -256,7 +261,7 @@ async def _connect_to_peers(
     if not config.hand_over:
         return None
     files, vault = GatewayFiles(config.card, config.card_keys), offers.vault
-    directory = partial(_read_payee_accounts, vault, reporter.bank)
+    directory = partial(find_known_accounts, vault, reporter.bank, config.directory)
     return await stack.enter_async_context(
         open_interbank(files, settings, reporter.books, vault, reporter.by, directory, offers)
     )
@@ -506,9 +511,3 @@ async def _reject_interbank_request(_: web.Request) -> web.Response:
         RejectReason.NOT_READY,
         "This gateway does not exchange messages with other banks' gateways.",
     )
-
-
-def _read_payee_accounts(
-    vault: Vault, bank: int, snapshot: ReadSnapshot, marks: Collection[str]
-) -> Mapping[str, AccountId]:
-    return find_accounts(snapshot.connection, vault, bank, marks)

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Final, NamedTuple, TypeAlias
 
+from tallystick.wallet.core.directory_listing import get_published_digest
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.admissions import list_known_banks
 from tallystick.network.proofs.control_records import StoredLimitSet
@@ -220,7 +221,13 @@ def describe_change(
             f"{current_tier_note}"
         )
     yield from _describe_roles(change, for_bank, names, state, named_keys, warns_of_host)
-    if not (change.assets or change.limits or change.tiers or change.roles or limit_sets):
+    if digest := get_published_digest(change):
+        yield (
+            f"The participant directory with the fingerprint {digest.hex()} decides which bank is "
+            "paid for each BIC. Compare it with `tallystick directory show`. `directory publish` "
+            "sends this change and writes the directory's file."
+        )
+    elif not (change.assets or change.limits or change.tiers or change.roles or limit_sets):
         yield "Nothing changes: this only shows that the governor is active."
 
 

@@ -93,3 +93,12 @@ HUB_CARDS: Final = Table(
 """The newest gateway descriptor of each other bank. `url` is the address that an operator has
 approved, or empty.
 """
+
+DIRECTORY: Final = Table(
+    "signed_directory",
+    STORE,
+    Column("id", SmallInteger, primary_key=True, autoincrement=False),
+    Column("owners", LargeBinary, nullable=False),
+    Column("content", LargeBinary, nullable=False),
+)
+"""At most one row: the participant directory in force. See `iso.directory.store`."""

@@ -1,7 +1,7 @@
 """Stores the newest gateway descriptor of each other bank, and the address approved for it.
 
 A gateway includes its descriptor in every request, so new keys are picked up automatically. A new
-address must be approved by an operator (`tallystick iso trust`) before anything is sent to it.
+address must be approved by an operator (`tallystick iso trust`) or the signed directory first.
 Otherwise any bank could make this gateway connect to an arbitrary host.
 """
 
@@ -99,6 +99,14 @@ class DescriptorStore:
             )
         await self.check(card)
         return card
+
+    async def is_trusted(self, card: GatewayDescriptor) -> bool:
+        """Return whether this descriptor or a newer one is stored, valid and approved."""
+        try:
+            trusted = await self.get_approved_descriptor(card.bank)
+        except Refused:
+            return False
+        return trusted.made_ms >= card.made_ms
 
     async def _fetch_rows(self, banks: Sequence[int]) -> dict[int, tuple[bytes, str]]:
         return await self._database.read(_read_descriptors, banks)

@@ -180,6 +180,7 @@ TRIGGERS = {
     ),
     "GatewayRecordDamaged": ("tallystick_iso_damaged_records_total{}", "0+1x30"),
     "OffersUnanswered": ('tallystick_iso_offers_total{outcome="unanswered"}', "0+3x30"),
+    "DirectoryStale": ("tallystick_iso_directory_stale{}", "1"),
     "OfferUnapplied": ("tallystick_iso_unapplied_offers_total{}", "0+1x30"),
     "MessagesWait": ("tallystick_iso_oldest_seconds{}", "3601"),
     "ExpiresIn90Days": ('tallystick_expires_seconds{kind="token",name="books"}', str(89 * DAY_S)),

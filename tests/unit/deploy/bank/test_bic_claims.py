@@ -34,7 +34,7 @@ class FakeStore:
 @pytest.mark.parametrize("claim", ["BANKDEFF", "BANKDEFF500"])
 async def test_bic_changes_hands_only_through_the_operator(tmp_path, monkeypatch, departure, claim):
     monkeypatch.setattr(counterparties, "verify_with_ledger", AsyncMock())
-    monkeypatch.setattr(counterparties.Counterparties, "_is_trusted", AsyncMock(return_value=True))
+    monkeypatch.setattr(counterparties.DescriptorStore, "is_trusted", AsyncMock(return_value=True))
     settings = SimpleNamespace(bic="OURSDEFF", banks=[], exchange=tmp_path / "exchange")
     settings.exchange.mkdir()
     wallet = Mock(banks=SimpleNamespace(name_of=str, find=lambda name: Mock(id=int(name))))

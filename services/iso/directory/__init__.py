@@ -1,0 +1,1 @@
+"""The participant directory that the governor signs, and the routes that follow from it."""
