@@ -18,7 +18,7 @@ from tallystick.deploy.founding import directory
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions import Transaction
 from tallystick.services.iso.directory import signed_file
-from tallystick.wallet.argument_checks import parse_payment_id
+from tallystick.wallet.argument_checks import parse_or_generate_id
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.approvals import build_signed_transaction
 from tallystick.wallet.core.directory_listing import Listing, get_published_digest
@@ -95,7 +95,7 @@ def publish(
             if not yes and options.approvals is None:
                 confirm_signing()
             wallet.prepares_approvals = False  # the last approver would not write the file
-            change = directory.build_publication(wallet, listing, parse_payment_id(sender.id))
+            change = directory.build_publication(wallet, listing, parse_or_generate_id(sender.id))
             outcome = await wallet.send_once(change, sender.timeout_s)
         if isinstance(outcome, Settled):
             published = signed_file.SignedDirectory(listing, outcome.receipt, bank_files)

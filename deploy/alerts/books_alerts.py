@@ -181,6 +181,14 @@ BOOKS_ALARMS: Final = (
         "A restore would lose more than a day of messages and cases. Check the nightly job.",
     ),
     AlertRule(
+        "BalanceLow",
+        Severity.TICKET,
+        "tallystick_books_low_balance == 1",
+        60,
+        "The {{ $labels.asset }} balance at {{ $labels.node }} is low",
+        "The settlement account is below its threshold. The treasurer should fund it.",
+    ),
+    AlertRule(
         "PeopleKeysMismatch",
         Severity.TICKET,
         'tallystick_books_open_alarms{kind="people-keys"} > 0',

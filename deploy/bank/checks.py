@@ -16,8 +16,6 @@ from typing import Final
 import aiohttp
 import msgspec
 
-from tallystick.deploy.bank.listed_banks import check_directory
-from tallystick.services.iso.directory.store import load_directory
 from tallystick.common.errors import OperationalError, format_error
 from tallystick.common.time_units import DAY_S
 from tallystick.deploy.bank.backup import check_last_backup
@@ -41,6 +39,7 @@ from tallystick.deploy.bank.ledger_checks import (
     check_ledger_state,
     fetch_ledger_state,
 )
+from tallystick.deploy.bank.listed_banks import check_directory
 from tallystick.deploy.bank.restored_folder import check_lost_revocations
 from tallystick.deploy.bank.root_key_files import list_root_key_files
 from tallystick.deploy.bank.services import (
@@ -83,6 +82,7 @@ from tallystick.services.fraud.screening.list_removals import describe_proposals
 from tallystick.services.iso.commands import GatewayAdmin, open_gateway_admin
 from tallystick.services.iso.config import load_config as load_gateway
 from tallystick.services.iso.delivery.local_identity import LocalGateway
+from tallystick.services.iso.directory.store import load_directory
 from tallystick.services.iso.interbank.bank_file import read_bank_file
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
 from tallystick.services.iso.payment.payment_lookup import describe_gap

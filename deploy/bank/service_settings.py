@@ -54,6 +54,14 @@ def plan_books_settings(context: SetupContext) -> tuple[list[Change], str]:
         "keep_years": settings.keep_years,
         "erase_expired": settings.erase_expired or None,
     }
+    thresholds = {asset.code: asset.low_balance for asset in settings.asset if asset.low_balance}
+    if thresholds:
+        generated["low_balance"] = thresholds
+        if not load_books(path).has_one_bank:
+            problem = f"low_balance requires owner_bank = {context.bank} in books/books.toml"
+            context.file.report("asset", problem)
+    if thresholds or settings.directory:  # a service of release 0.5.0 would refuse this setting
+        generated["exchange"] = _locate_exchange(context, path)
     if len(settings.instance) > 1 and load_books(path).people_keys.startswith(SQLITE):
         problem = "several instances cannot share `people_keys` in SQLite (see books/books.toml)"
         context.file.report("instance[1]", problem)

@@ -63,6 +63,8 @@ class AssetSettings:
     """Two reviewers must release a held payment above this amount. Defaults to `per_payment`."""
     reporting_threshold: str = "10000"
     """The legal reporting threshold, to which the starter monitoring rules are scaled."""
+    low_balance: str = ""
+    """The treasurer is warned while the settlement account has less than this available."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,7 +217,7 @@ class BankSettings:
     reserve: ReserveSettings | None = None
     """For an issuer: the RTGS account that backs its asset."""
     directory: bool = False
-    """Whether the governor's signed directory, once published, assigns the BICs. New files set it."""
+    """Whether the governor's directory, once published, assigns the BICs. New files set it."""
 
     @property
     def account_signers(self) -> dict[str, str]:
@@ -224,6 +226,7 @@ class BankSettings:
 
 
 _AMOUNTS: Final = tuple(setting.name for setting in fields(AssetSettings) if setting.name != "code")
+_OPTIONAL_AMOUNTS: Final = ("two_reviewers_above", "low_balance")
 
 
 class SettingsFile:
@@ -312,7 +315,7 @@ class SettingsFile:
             minor = {}
             for name in _AMOUNTS:
                 with self.checking(f"asset[{index}].{name}"):
-                    if (text := getattr(table, name).strip()) or name != "two_reviewers_above":
+                    if (text := getattr(table, name).strip()) or name not in _OPTIONAL_AMOUNTS:
                         text = normalize_amount(text, code, decimals[code], separator)
                         minimum = {"two_reviewers_above": 0, "reporting_threshold": 100}
                         minor[name] = parse_amount(text, decimals[code], minimum.get(name, 1))

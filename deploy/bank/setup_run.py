@@ -15,13 +15,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from tallystick.deploy.bank.listed_banks import ListedCounterparties
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank import access_setup, service_settings, store_setup, token_renewal
 from tallystick.deploy.bank.counterparties import Counterparties, OwnFile
 from tallystick.deploy.bank.instant_checks import SANCTIONS_WARNING
 from tallystick.deploy.bank.layout import BankFolder
 from tallystick.deploy.bank.ledger_plan import LedgerPlan, list_roles, plan_ledger
+from tallystick.deploy.bank.listed_banks import ListedCounterparties
 from tallystick.deploy.bank.monitoring_setup import share_rules
 from tallystick.deploy.bank.reserve_setup import check_reserve
 from tallystick.deploy.bank.restored_folder import check_lost_revocations, plan_removed_people

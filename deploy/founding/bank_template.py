@@ -96,6 +96,7 @@ code = "{code}"
 per_payment = "100,000{fraction}"
 per_day = "1,000,000{fraction}"
 reporting_threshold = "10,000{fraction}"  # scales the starter monitoring rules
+# low_balance = "50,000{fraction}"        # warns the treasurer
 
 """
 

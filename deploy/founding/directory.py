@@ -82,9 +82,8 @@ async def collect_bank_files(
 
 def build_publication(wallet: Wallet, listing: Listing, id_: PaymentId) -> Change:
     """Return the unsigned transaction with which the governor publishes a list."""
-    parts = ChangeParts((), (), (), ())
     change = build_change(
-        wallet.terms, parts, account=wallet.account, id=id_, now_ms=wallet.now_ms()
+        wallet.terms, ChangeParts(), account=wallet.account, id=id_, now_ms=wallet.now_ms()
     )
     return structs.replace(change, payload_root=listing.digest)
 

@@ -6,6 +6,7 @@ the ledger, or wait for their officers' signatures.
 
 import asyncio
 from contextlib import AsyncExitStack
+from pathlib import Path
 
 from msgspec.structs import replace
 
@@ -17,8 +18,9 @@ from tallystick.deploy.bank.setup_run import SetupRun, open_setup
 from tallystick.deploy.founding.exchange import NETWORK_FILE, write_json
 from tallystick.deploy.founding.party_folder import PartyFolder
 from tallystick.deploy.sandbox import founding
+from tallystick.deploy.sandbox.directory import publish_directory
 from tallystick.deploy.sandbox.founding import HOST
-from tallystick.deploy.sandbox.layout import PARTIES, Sandbox, SandboxBank
+from tallystick.deploy.sandbox.layout import CENTRAL_BANK, PARTIES, Sandbox, SandboxBank
 from tallystick.deploy.settings_edits import read_text_and_values
 from tallystick.deploy.site.files import edit_settings, read_network_documents
 from tallystick.services.iso.interbank.bank_file import read_bank_file
@@ -62,16 +64,19 @@ async def announce_gateways(sandbox: Sandbox) -> None:
     async with AsyncExitStack() as stack:
         setups = []
         for bank in sandbox.own, sandbox.other:
-            await _wait_for_node(bank)
+            await _wait_for_node(bank.folder)
             setup = await stack.enter_async_context(open_setup(bank.folder, None, lambda _: None))
             await _publish_gateway(bank, setup)
             setups.append(setup)
+        if any(setup.context.settings.directory for setup in setups):
+            await _wait_for_node(sandbox.folder / CENTRAL_BANK)
+            await publish_directory(sandbox)
         for setup in setups:
             await setup.apply_changes(await setup.counterparties.plan_moves())
 
 
-async def _wait_for_node(bank: SandboxBank) -> None:
-    node = list_services(bank.folder)[NODE]
+async def _wait_for_node(folder: Path) -> None:
+    node = list_services(folder)[NODE]
     while await asyncio.to_thread(node.fetch_problems) != []:  # noqa: ASYNC110  # another process
         await asyncio.sleep(0.5)
 

@@ -30,7 +30,8 @@ from tallystick.deploy.founding.party_folder import PartyFolder, PartySettings
 from tallystick.deploy.founding.party_launch import ensure_founder_config
 from tallystick.deploy.local_network.network_init import TOKEN_DAYS
 from tallystick.deploy.sandbox import founding, trigger_values
-from tallystick.deploy.sandbox.funding import BACKED_ASSET, open_rtgs
+from tallystick.deploy.sandbox.directory import publish_directory
+from tallystick.deploy.sandbox.funding import BACKED_ASSET
 from tallystick.deploy.sandbox.layout import CENTRAL_BANK, PARTIES, STAFF, Sandbox, SandboxBank
 from tallystick.deploy.sandbox.simulated_rtgs import build_reserve_settings
 from tallystick.network.proofs.governance_records import ACCOUNT_OPENER, SETTLEMENT_ACCOUNT
@@ -122,6 +123,7 @@ async def set_up_banks(sandbox: Sandbox) -> None:
     _write_settings(sandbox, sandbox.other, sandbox.own)
     await _set_up_bank(sandbox.own, "awaiting_banks")
     await _set_up_bank(sandbox.other, "complete")
+    await publish_directory(sandbox)
     await _set_up_bank(sandbox.own, "complete")  # the other bank's file now exists
 
 
@@ -142,6 +144,7 @@ def _write_settings(sandbox: Sandbox, bank: SandboxBank, counterparty: SandboxBa
     limited_ibans = trigger_values.LIMITED_IBANS if bank == sandbox.own else {}
     values = founding.build_bank_settings(bank.name, bank.bic, bank.first_port, keys, limited_ibans)
     values |= {"banks": [counterparty.name], "deliver_to": "https", "instant": True}
+    values["directory"] = True
     listed_names = [trigger_values.LISTED_NAME, trigger_values.LISTED_IN_SAMPLE_CASE]
     values["asset"].append(values["asset"][0] | {"code": BACKED_ASSET})
     if bank == sandbox.other:
@@ -184,13 +187,7 @@ async def fund_accounts(sandbox: Sandbox) -> None:
                 await issuer.issue(account, CUSTOMER_BALANCE, asset, timeout_s=STEP_S_MAX)
             )
     payees = [{"name": name, "account": account} for name, account in customers.items()]
-    reserve = open_rtgs(sandbox).config
-    route = {
-        "name": f"{BACKED_ASSET} reserve",
-        "account": reserve.account,
-        "bic": reserve.withdrawal_bic,
-    }
-    await _add_payees(own, [*payees, route])
+    await _add_payees(own, payees)
     await _add_payees(other, payees)
 
 

@@ -23,8 +23,7 @@ def start_banks_and_reserve(production: ProductionNetwork) -> SimulatedRtgs:
     """Set up and start both banks and the central bank's services, and return its RTGS."""
     operator, names = production.central_bank, [bank.name for bank in production.banks]
     config = set_up_operator(operator, names)
-    production.start_unfunded_banks({"banks": [operator.name, *names]})
-    operator.run("bank", "setup", "--yes")  # the banks' files now exist
+    production.start_unfunded_banks()
     layout = BankFolder(operator.folder)
     files = {
         "fraud": layout.fraud_config,
@@ -50,8 +49,6 @@ def fund_banks(demo: ProductionDay, rtgs: SimulatedRtgs) -> None:
         rtgs.fund(bank.name, str(amount))
         balance_minor = wait_until(bank.fetch_balance_minor, f"{bank.name} was not funded")
         demo.expect(balance_minor, int(amount * 100), f"{bank.name} has {amount:,} EUR")
-        route = config.account, f"--bic={config.withdrawal_bic}"
-        bank.run("payees", "add", "EUR reserve", *route, "--as=payees")
         bank.wait_until_ready()
         parties = replace(DEBTOR, bic=bank.bic), replace(CREDITOR, bic=config.withdrawal_bic)
         message = build_sample("pacs.009", *parties, WITHDRAWAL)

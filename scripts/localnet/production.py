@@ -13,10 +13,12 @@ With `has_third_bank`, it also exchanges payments with bank-c, which has SQLite 
 """
 
 import shutil
-from collections.abc import Callable, Mapping
+import sys
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from tempfile import mkdtemp
@@ -28,10 +30,14 @@ from localnet.network import BOOKS, find_free_ports, get_first_port
 from localnet.production_bank import ProductionBank
 from localnet.production_instances import RedundantBank
 from localnet.root_key_safe import RootKeySafe
-from localnet.waiting import TIMEOUT_S
+from localnet.waiting import TIMEOUT_S, wait_until
 from servers import patroni, postgres, softhsm
 from servers.server_folder import ServerDirectory, install_packages
+from tallystick.deploy.bank.layout import BankFolder
+from tallystick.deploy.founding.directory import format_entries
+from tallystick.deploy.sandbox.directory import build_entry
 from tallystick.deploy.sandbox.founding import ASSETS
+from tallystick.services.iso.directory.signed_file import FILE_NAME, read_directory
 
 CENTRAL_BANK, BANK_A, BANK_B, BANK_C = "central-bank", "bank-a", "bank-b", "bank-c"
 OPERATORS: Final = (CENTRAL_BANK, "east", "south", "west")
@@ -131,8 +137,11 @@ class ProductionNetwork:
     def start_unfunded_banks(
         self, settings: Mapping[str, object] | None = None, lists: Mapping[str, Path] | None = None
     ) -> None:
-        values = {bank.name: dict(settings or {}) for bank in self.banks}
+        uses_directory = self.consortium.python == sys.executable  # earlier releases have none
+        defaults: dict[str, object] = {"directory": True, "banks": []} if uses_directory else {}
+        values = {bank.name: {**defaults, **(settings or {})} for bank in self.banks}
         if self.has_third_bank:
+            values[BANK_A]["banks"] = [BANK_B]
             values[BANK_B]["banks"] = [BANK_A, BANK_C]
             values[BANK_C]["banks"] = [BANK_B]
         if self.hsm is not None:
@@ -141,12 +150,30 @@ class ProductionNetwork:
             values[BANK_B]["database"] = url
         self.central_bank.start(BOOKS)
         self._for_each_bank(lambda bank: bank.set_up(values[bank.name], lists or {}))
+        if uses_directory:
+            self.publish_directory()
         self._for_each_bank(lambda bank: bank.start())
         self._for_each_bank(lambda bank: bank.wait_until_ready())
+        if uses_directory:
+            self.wait_for_directory(self.banks)
         self.central_bank.wait_ready(BOOKS)
         # Pruning starts only now, because a new books database must index from block 1.
         self.consortium.start_pruning()
         self._for_each_bank(lambda bank: bank.wait_until_ready())
+
+    def publish_directory(self) -> None:
+        """Let the governor list every party that has a gateway."""
+        folders = (BankFolder(party.folder) for party in self.consortium.parties.values())
+        entries = (build_entry(folder) for folder in folders if folder.gateway_config.exists())
+        (self.central_bank.folder / "directory.toml").write_text(format_entries(entries))
+        command = "directory", "publish", "directory.toml", "--exchange=../exchange", "--yes"
+        self.central_bank.run(*command, "--as", CENTRAL_BANK)
+
+    def wait_for_directory(self, banks: Iterable[ProductionBank]) -> None:
+        height = read_directory(self.consortium.folder / "exchange" / FILE_NAME).height
+        for bank in banks:
+            has_directory = partial(bank.has_directory, height)
+            wait_until(has_directory, f"{bank.name} lacks the directory", ignoring=OSError)
 
     def fund_banks(self) -> None:
         """Issue the opening balances, and wait until the banks can screen payments."""

@@ -20,8 +20,10 @@ from localnet.releases import release_command
 from localnet.root_key_safe import RootKeySafe
 from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick import BlockingWallet, LocalSigner
+from tallystick.common.address import HostPort
 from tallystick.common.atomic_files import create_private_file
-from tallystick.deploy.bank.layout import SETTINGS_FILE, BankFolder
+from tallystick.deploy.bank.layout import HUB_TOKEN, SETTINGS_FILE, BankFolder
+from tallystick.deploy.bank.settings import read_bank_settings
 from tallystick.deploy.sandbox import founding
 from tallystick.deploy.sandbox.founding import (
     APPROVERS,
@@ -208,13 +210,16 @@ class ProductionBank:
         settings["lists"] |= {name: str(path) for name, path in lists.items()}
         return format_toml({**settings, "readers": ["Rui Costa"], "instant": True, **values})
 
+    def write_settings(self, values: Mapping[str, object], lists: Mapping[str, Path]) -> None:
+        founding.write_sanctions_list(self.folder, (LISTED, self.listed_name, LISTED_PERSON))
+        (self.folder / SETTINGS_FILE).write_text(self.render_settings(values, lists))
+
     def set_up(self, values: Mapping[str, object], lists: Mapping[str, Path]) -> None:
         """Write `bank.toml` and apply it. Afterwards, the root keys are offline.
 
         A single root key signs directly. Several sign an approval file, so they go offline first.
         """
-        founding.write_sanctions_list(self.folder, (LISTED, self.listed_name, LISTED_PERSON))
-        (self.folder / SETTINGS_FILE).write_text(self.render_settings(values, lists))
+        self.write_settings(values, lists)
         has_one_key = len(self.party.root_keys.sources) == 1
         if not has_one_key:
             self.safe.take_offline(self.party)
@@ -354,6 +359,15 @@ class ProductionBank:
             return bool(self.party.status(BOOKS)["height"] >= height)
 
         wait_until(has_indexed, f"the books of {self.name} lack block {height}")
+
+    def has_directory(self, height: int) -> bool:
+        """Return whether the gateway serves its hub the directory of this block."""
+        address = HostPort.parse(read_bank_settings(self.folder).gateway)
+        context = pinned_tls_context(self.party.get_endpoint(BOOKS)[1])
+        token = self.party.token(HUB_TOKEN)
+        client = HttpsClient(address.host, address.port, context, TIMEOUT_S, token)
+        code, body = client.request("GET", "/v1/directory")
+        return code == HTTPStatus.OK and json.loads(body)["height"] == height
 
     def back_up(self) -> None:
         """Run `bank backup`, without which `bank check` reports an error."""

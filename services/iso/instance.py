@@ -15,7 +15,6 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-from tallystick.services.iso.directory.watch import DirectoryWatch
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.ids import AccountId
@@ -27,6 +26,7 @@ from tallystick.services.iso.delivery.inbound_delivery import InboundDelivery
 from tallystick.services.iso.delivery.lost_messages import LostMessages
 from tallystick.services.iso.delivery.offer_statuses import OfferStatuses
 from tallystick.services.iso.delivery.outbox import Outbox
+from tallystick.services.iso.directory.watch import DirectoryWatch
 from tallystick.services.iso.identity import resolve_identity
 from tallystick.services.iso.intake.inbox import Inbox
 from tallystick.services.iso.intake.ordered_returns import OrderedReturns
@@ -112,7 +112,14 @@ class RunningGateway:
         jobs = self.delivery, self.notifier, self.lost_messages, self.indexer, self.returns
         await _run_together(
             job.run()
-            for job in (*jobs, self.backlog, self.freezes, self.offers, self.reports, self.directory)
+            for job in (
+                *jobs,
+                self.backlog,
+                self.freezes,
+                self.offers,
+                self.reports,
+                self.directory,
+            )
             if job
         )
 

@@ -4,7 +4,7 @@ server.
 
 import ctypes
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -14,15 +14,12 @@ from typing import Final
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
-from tallystick.services.iso.directory.watch import DirectoryWatch
-from tallystick.services.iso.directory.store import find_known_accounts
 from tallystick.common.address import HostPort
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
-from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import problem
 from tallystick.server.http.https_server import ApiServer
@@ -34,7 +31,7 @@ from tallystick.server.process.supervisor import Supervisor, run_service, tune_g
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.services.compliance.restores.witness import RestoreWitness
 from tallystick.services.database.migration_runner import check_migration_allowed
-from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.shard import record_or_check_shard
 from tallystick.services.database.shard_access import check_bank_on_shard
 from tallystick.services.database.time_zones import load_time_zone
@@ -50,6 +47,8 @@ from tallystick.services.iso.delivery.offer_statuses import OfferStatuses
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.delivery.received_offers import ReceivedOffers
 from tallystick.services.iso.delivery.responses import GatewayResponses
+from tallystick.services.iso.directory.store import find_known_accounts
+from tallystick.services.iso.directory.watch import DirectoryWatch
 from tallystick.services.iso.inquiries.composition import build_inquiry_handler
 from tallystick.services.iso.inquiries.responder import InquiryHandler
 from tallystick.services.iso.instance import RunningGateway, bind_store, open_store
@@ -100,7 +99,6 @@ from tallystick.services.iso.store.message_index import MessageIndexer
 from tallystick.services.iso.store.own_accounts import OwnAccounts
 from tallystick.services.iso.store.store_setup import prepare_store, require_upgraded_services
 from tallystick.services.iso.worker import CLAIM_MS, GatewayWorker, WorkerDependencies
-from tallystick.services.personal_data.payee_directory import find_accounts
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.runtime.books_config import BooksConfig
 from tallystick.services.runtime.books_config import load_config as load_books

@@ -4,7 +4,8 @@ It configures the books service. The other services read their database and netw
 Unknown settings are errors, and all errors are reported together. Paths are relative to the file.
 """
 
-from dataclasses import dataclass
+import re
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal
 
@@ -124,6 +125,14 @@ class BooksConfig:
     """
     erase_expired: bool = False
     """Whether the nightly job erases the people whose retention period has ended."""
+    exchange: Path | None = None
+    """The exchange folder, from which the funding page reads the reserve statements."""
+    low_balance: dict[str, str] = field(default_factory=dict)
+    """By asset, the available amount below which the bank's settlement account is low."""
+
+    @property
+    def has_one_bank(self) -> bool:
+        return bool(self.owner_bank) or len(self.banks) == 1
 
 
 def load_config(path: Path) -> BooksConfig:
@@ -165,6 +174,11 @@ def _find_config_errors(config: BooksConfig) -> list[str]:
             errors.append(f"{name} must be between {lowest} and {highest}, not {value}")
     if config.erase_expired and not config.keep_years:
         errors.append("erase_expired requires a keep_years of at least 1")
+    if config.low_balance and not config.has_one_bank:
+        errors.append("low_balance requires owner_bank, or exactly one bank in banks")
+    for asset, amount in config.low_balance.items():
+        if not re.fullmatch(r"[0-9]+(\.[0-9]+)?", amount):
+            errors.append(f"low_balance.{asset}: {amount!r} is not an amount, such as 50000.00")
     if config.source == "feed" and len(config.banks) != 1:
         errors.append('source = "feed" requires exactly one bank in banks')
     for name in ("cache", "limits_store"):

@@ -132,6 +132,8 @@ def move_to_new_address(network: OperatedNetwork) -> None:
     assert network.list_changed_parties(settings) == {bank.name, validator.name}
     parties = network.consortium.parties.values()
     run_concurrently((party for party in parties if party is not validator), approve_addresses)
+    network.production.publish_directory()
+    network.production.wait_for_directory([network.production.bank_a])
     network.check_payments()
     assert NEW_HOST in (network.production.central_bank.folder / "node/node.toml").read_text()
 
@@ -158,15 +160,11 @@ def admit_bank_after_pruning(network: OperatedNetwork) -> None:
     else:
         party = add_validator(network)
     bank = LateBank(party, network.safes[LATE_BANK])
-    bank.set_up({}, {})
+    bank.set_up({"directory": True, "banks": []}, {})
     bank.start()
-
-    def add_counterparty(other: ProductionBank) -> None:
-        other.edit_settings(lambda text: text.replace("banks = [", f'banks = ["{LATE_BANK}", '))
-        other.run("bank", "setup", "--yes")
-
-    run_concurrently(production.banks, add_counterparty)
+    production.publish_directory()
     bank.wait_until_ready()
+    production.wait_for_directory([*production.banks, bank])
     production.fund(bank, OPENING_BALANCE)
     production.banks.append(bank)
     network.paying_banks.append(bank)

@@ -57,6 +57,7 @@ def pytest_collection_modifyitems(
         (items[index] for index in positions),
         key=lambda item: (
             FORMS.index(get_form(item)),
+            item.path.name == "test_new_bank.py",
             item.path.name == "test_volume.py",
             "harness" in item.fixturenames,
         ),

@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Final, NamedTuple, TypeAlias
 
-from tallystick.wallet.core.directory_listing import get_published_digest
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.admissions import list_known_banks
 from tallystick.network.proofs.control_records import StoredLimitSet
@@ -39,6 +38,7 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy, NewLimit
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
 from tallystick.wallet.core.account_record import AccountRecord
+from tallystick.wallet.core.directory_listing import get_published_digest
 from tallystick.wallet.core.tx_builder import Terms
 
 _PER_PAYMENT_RULE: Final = 1

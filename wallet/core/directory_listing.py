@@ -20,6 +20,7 @@ from tallystick.network.wire.transactions import Change, Transaction
 
 BANKS_MAX: Final = 1_000
 _TAG: Final = Tag(b"tallystick/directory")
+_HEAD_OFFICE: Final = "X" * 3
 _INSTITUTION: Final = "[A-Z0-9]{4}[A-Z]{2}[A-Z0-9]{2}"
 
 
@@ -93,5 +94,5 @@ def _iter_errors(listing: Listing) -> Iterator[str]:
         if bool(bank.withdrawal_bic) != bool(bank.withdrawal_account):
             yield f"{bank.member} needs both withdrawal_bic and withdrawal_account, or neither"
         institution, branch = bank.withdrawal_bic[:8], bank.withdrawal_bic[8:]
-        if branch and (institution != bank.bic[:8] or branch in ("XXX", bank.bic[8:])):
+        if branch and (institution != bank.bic[:8] or branch in (_HEAD_OFFICE, bank.bic[8:])):
             yield f"the withdrawal_bic of {bank.member} must be another branch of {bank.bic}"

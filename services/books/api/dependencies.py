@@ -1,8 +1,9 @@
 """What the API handlers share: the database, the clock, the settings and the caller's viewer."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Concatenate, ParamSpec, TypeVar
 from zoneinfo import ZoneInfo
 
@@ -45,6 +46,8 @@ class BooksDependencies:
     version: str = "0"
     webhooks: tuple[str, ...] = ()
     """Allowlist of webhook hosts. If it is empty, webhooks cannot be created."""
+    exchange: Path | None = None
+    low_balance: Mapping[str, str] = field(default_factory=dict)
 
 
 BOOKS: web.AppKey[BooksDependencies] = web.AppKey("books", BooksDependencies)

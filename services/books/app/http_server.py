@@ -154,6 +154,8 @@ async def build_books_server(
         registry=registry,
         version=installed_version(),
         webhooks=config.webhooks,
+        exchange=config.exchange,
+        low_balance=config.low_balance,
     )
     app = make_books_app(deps, middleware_parts, (*ROUTES, ETHEREUM))
     app.cleanup_ctx.append(partial(_run_compliance_jobs, witness, config_path))

@@ -42,6 +42,7 @@ from tallystick.services.books.payments.requests import pages as payment_request
 from tallystick.services.books.people import pages as payees
 from tallystick.services.books.statements import proof_pages as statement_proofs
 from tallystick.services.books.supervision import pages as supervision
+from tallystick.services.books.treasury import funding_page
 from tallystick.services.books.treasury import pages as treasury
 from tallystick.services.books.treasury.queues import actions as queue_actions
 from tallystick.services.books.treasury.queues import pages as queue_page
@@ -99,6 +100,7 @@ PAGES: Final[tuple[Page, ...]] = (
     *search.PAGES,
     *statement_proofs.PAGES,
     *treasury.PAGES,
+    *funding_page.PAGES,
     *queue_page.PAGES,
     *queue_actions.PAGES,
     *limits_and_roles.PAGES,

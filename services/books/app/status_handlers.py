@@ -31,6 +31,7 @@ from tallystick.services.books.api.route_table import BooksRouteTable
 from tallystick.services.books.api.route_terms import READERS
 from tallystick.services.books.api.shard_routing import ShardScope
 from tallystick.services.books.sync.alerts import BooksAlertKind
+from tallystick.services.books.treasury.low_balances import fetch_own_bank, load_balances
 from tallystick.services.books.webhooks.subscriptions import count_abandoned_deliveries
 from tallystick.services.compliance.holds import count_expiring_holds
 from tallystick.services.database import view_models
@@ -106,6 +107,15 @@ class BooksGauges:
         self.expiring_holds = Gauge(
             "tallystick_books_waiting_lapsing",
             "Held payments that expire before the next working day.",
+            registry=registry,
+        )
+        self._add_bank_gauges(registry)
+
+    def _add_bank_gauges(self, registry: CollectorRegistry) -> None:
+        self.low_balance = Gauge(
+            "tallystick_books_low_balance",
+            "1 while the settlement account has less available than `low_balance`.",
+            ["asset"],
             registry=registry,
         )
         self.key_recoveries = Gauge(
@@ -273,6 +283,9 @@ async def get_metrics(request: web.Request) -> web.Response:
         backup_ms = backup.succeeded_ms or deps.books.genesis.created_ms
         gauges.backup_age_s.set((deps.now_ms() - backup_ms) / 1000)
         gauges.backup_failed.set(backup.has_failed)
+        if deps.low_balance and (owner := await fetch_own_bank(deps.books)):
+            for balance in await deps.books.run_query(load_balances, owner, deps.low_balance):
+                gauges.low_balance.labels(balance.asset.code).set(balance.is_low)
     except (OperationalError, Refused):
         gauges.up.set(0)
     gauges.streams.set(len(request.app[STREAMS].waiters))

@@ -16,6 +16,7 @@ from aiohttp import web
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.treasury.low_balances import list_low_balances
 from tallystick.services.books.treasury.queues.pages import QueueTotal, load_queue_totals
 from tallystick.services.books.web.formatting import Day, active_hours
 from tallystick.services.books.web.page_table import PageTable
@@ -209,6 +210,7 @@ async def _render_treasury_page(
         paused=await page_request.run_query(find_paused_payments, data.lines),
         day=day,
         owns=is_owner,
+        low_balances=await list_low_balances(page_request) if data.is_banks_own else (),
         page_path=page_path,
     )
 
@@ -315,7 +317,7 @@ def _load_recent_lines(
     lines = [
         line
         for account in accounts
-        for line in _fill_page(partial(history, snapshot, viewer, account), query)[0]
+        for line in fill_page(partial(history, snapshot, viewer, account), query)[0]
     ]
     lines.sort(key=lambda line: line.place, reverse=True)
 
@@ -421,7 +423,7 @@ def _iter_failures(
     """
     for status in (Status.REJECTED, Status.EXPIRED):
         query = PaymentQuery(status=status, from_ms=since_ms, markers=MarkerFilter.NONE)
-        lines, has_more = _fill_page(partial(history, snapshot, viewer, payer), query)
+        lines, has_more = fill_page(partial(history, snapshot, viewer, payer), query)
         yield from ((line, has_more) for line in lines)
     if viewer.staff_bank is not None:
         query = PaymentQuery(
@@ -430,7 +432,7 @@ def _iter_failures(
             from_ms=since_ms,
             markers=MarkerFilter.REJECTIONS,
         )
-        self_transfers, has_more = _fill_page(partial(list_payments, snapshot, viewer), query)
+        self_transfers, has_more = fill_page(partial(list_payments, snapshot, viewer), query)
         yield from ((entry, has_more) for entry in self_transfers if entry.is_marker)
 
 
@@ -473,7 +475,7 @@ def _load_rejection_groups(
     )
 
 
-def _fill_page(
+def fill_page(
     read_page: Callable[[PaymentQuery], Page[T]], query: PaymentQuery
 ) -> tuple[list[T], bool]:
     """Return a page of results and whether there may be more. Continue a scan that stopped at its

@@ -62,7 +62,7 @@ class SignedDirectory:
     @property
     def position(self) -> tuple[int, int]:
         """The height and index of the publication. The highest one is in force."""
-        return self.height, self.receipt.transaction_path.index
+        return self.height, self.receipt.outcome.index
 
 
 class _File(Struct, forbid_unknown_fields=True):
@@ -104,6 +104,8 @@ def verify_directory(directory: SignedDirectory, genesis: Genesis) -> None:
 
 def read_directory(path: Path) -> SignedDirectory:
     """Read a directory without verifying it. Raise `Refused` or `BadFile` if it is unusable."""
+    if not path.is_file():  # reading a named pipe would never end
+        raise BadFile(f"{path} is missing, or not a regular file")
     return decode_directory(to_utf8(read_size_limited_file(path, FILE_BYTES_MAX)))
 
 

@@ -4,8 +4,8 @@ from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
-from sqlalchemy import Connection, insert, inspect, select, update
-from sqlalchemy.exc import IntegrityError
+from sqlalchemy import Connection, Insert, Update, inspect, select, update
+from sqlalchemy.dialects import postgresql, sqlite
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.ids import AccountId
@@ -61,18 +61,13 @@ def write_directory(
     """Apply a change, or raise `OperationalError` if another process has stored a different one."""
     conflict = OperationalError("the directory has just been changed by another process; try again")
     values = {"content": write.content, "owners": msgspec.json.encode(write.owners)}
+    statement: Insert | Update
     if write.old_content is None:
-        try:
-            with connection.begin_nested():
-                connection.execute(insert(DIRECTORY).values(id=1, **values))
-        except IntegrityError:
-            is_stored = False
-        else:
-            is_stored = True
+        dialect = postgresql if connection.dialect.name == "postgresql" else sqlite
+        statement = dialect.insert(DIRECTORY).values(id=1, **values).on_conflict_do_nothing()
     else:
-        statement = update(DIRECTORY).where(DIRECTORY.c.content == write.old_content)
-        is_stored = connection.execute(statement.values(values)).rowcount == 1
-    if not is_stored:
+        statement = update(DIRECTORY).filter_by(content=write.old_content).values(values)
+    if connection.scalar(statement.returning(DIRECTORY.c.id)) is None:
         if read_content(connection) == write.content:
             return
         raise conflict
@@ -87,7 +82,11 @@ def write_directory(
 
 
 def find_known_accounts(
-    vault: Vault, bank: int, uses_directory: bool, snapshot: ReadSnapshot, identifiers: Collection[str]
+    vault: Vault,
+    bank: int,
+    uses_directory: bool,
+    snapshot: ReadSnapshot,
+    identifiers: Collection[str],
 ) -> dict[str, AccountId]:
     """Return the accounts against which the identifiers in an incoming payment are checked."""
     owners = _find_bic_owners(snapshot, identifiers) if uses_directory else {}

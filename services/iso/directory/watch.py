@@ -6,9 +6,7 @@ from pathlib import Path
 from typing import Final
 
 import structlog
-from prometheus_client import Gauge
 
-from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.services.database.read_snapshot import Books
@@ -17,6 +15,7 @@ from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.root_keys import LedgerRootKeys
 from tallystick.services.iso.directory.signed_file import FILE_NAME, list_bank_file_paths
 from tallystick.services.iso.directory.updater import DirectoryUpdater
+from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
@@ -34,7 +33,13 @@ class DirectoryWatch:
     """Polls the exchange folder. Only the instance that holds the lease calls `run`."""
 
     def __init__(
-        self, config: IsoConfig, books: Books, wallet: Wallet, vault: Vault, bank: int, metrics: GatewayMetrics
+        self,
+        config: IsoConfig,
+        books: Books,
+        wallet: Wallet,
+        vault: Vault,
+        bank: int,
+        metrics: GatewayMetrics,
     ) -> None:
         self._vault, self._stale = vault, metrics.directory_stale
         self._warnings: set[str] = set()

@@ -251,6 +251,7 @@ def trade_and_capture(site: Site) -> None:
 
 def manage_queue(site: Site) -> None:
     with site.visit("read:own submit", site.bank.root) as user:
+        user.open("/funding", "funding")
         user.open("/queue", "queue")
         payment = f"/queue/{site.bank.scenario.digest(site.bank.scenario.payments['third']).hex()}"
         user.open(f"{payment}/send", "queued_payment")

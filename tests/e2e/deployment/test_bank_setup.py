@@ -259,6 +259,8 @@ def found_network(root: Path, collector: Collector) -> Iterator[tuple[Bank, Bank
         alpha.fill_in("BANKDEFF")
         beta.fill_in("BANKFRPP")
         beta.edit("four_eyes = true", "# four_eyes = true")
+        for bank in alpha, beta:  # these banks have not opted in
+            bank.edit("directory = true", "# directory = true")
         yield alpha, beta
     finally:
         ceremony.stop_nodes()

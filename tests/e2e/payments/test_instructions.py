@@ -11,6 +11,7 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec import structs
@@ -312,6 +313,23 @@ async def test_multi_day_holds_can_be_released_denied_or_cancelled(net: RunningN
         assert (await payer.pay(first_payee, "600.00", "USD", id="rent")).settled_before
         assert await get_funds(payer) == ("2400.00", "0.00")
         assert sum(entry.moved for entry in await payer.history(receipts=True)) == 2400
+
+
+async def test_third_party_captures_only_once_the_other_ledger_has_locked(net: RunningNetwork):
+    guide = load_guide_example("other-ledgers.md", "agent.py")
+    payee, capturer = Customer.new(net, "bank-b"), Customer.new(net, "central-bank")
+    async with payee.open_wallet() as seller, capturer.open_wallet() as agent:
+        for is_locked, remainder in (False, "300.00"), (True, "50.00"):
+            async with Customer.new(net, "bank-a", "300.00").open_wallet() as buyer:
+                await guide["reserve_cash"](buyer, seller.account.hex(), agent.account.hex())
+                (cash,) = await agent.authorizations()
+                assert not await seller.capture(cash)
+                assert not await buyer.void(cash)
+                lock_asset = AsyncMock(return_value=is_locked)
+                for _ in "first call", "retry":
+                    assert await guide["settle"](agent, cash, lock_asset) is is_locked
+                assert await get_funds(buyer) == (remainder, "0.00")
+        assert await get_funds(seller) == ("250.00", "0.00")
 
 
 async def test_deal_settles_once_and_reports_failure_reasons(net: RunningNetwork) -> None:

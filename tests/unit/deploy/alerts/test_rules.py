@@ -149,6 +149,7 @@ TRIGGERS = {
     "FalseFeed": ('tallystick_books_open_alarms{kind="false-feed"}', "1"),
     "BackupFailed": ("tallystick_books_backup_failed{}", "1"),
     "BackupOverdue": ("tallystick_books_backup_age_seconds{}", "100000"),
+    "BalanceLow": ('tallystick_books_low_balance{asset="EUR"}', "1"),
     "PeopleKeysMismatch": ('tallystick_books_open_alarms{kind="people-keys"}', "1"),
     "Web3DoorDown": ('up{tallystick="web3"}', "0"),
     "ReserveDown": ('up{tallystick="reserve"}', "0"),

@@ -14,6 +14,7 @@ PAGES = (
     "quickstart.md",
     "guides/accept-payments.md",
     "guides/delivery-versus-payment.md",
+    "guides/other-ledgers.md",
     "guides/manage-liquidity.md",
     "guides/send-payments.md",
 )

@@ -13,9 +13,9 @@ from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.services.compliance.screening import hits, lists
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.database.time_zones import UTC
-from tallystick.services.iso import service
 from tallystick.services.iso.delivery.inbound_delivery import InboundDelivery
 from tallystick.services.iso.delivery.outbox import Outbox
+from tallystick.services.iso.directory.store import find_known_accounts
 from tallystick.services.iso.interbank.envelope import (
     ANSWER,
     AnnouncedPayment,
@@ -64,7 +64,7 @@ class PayeeStages:
     def __init__(self, alder, birch, channel):
         self.alder, self.birch, self.ledger = alder, birch, birch.fake_ledger
         self.payer, self.payee = map(self.ledger.get_root_holder, (ALDER, BIRCH))
-        birch.receiver._store.directory = partial(service._read_payee_accounts, birch.vault, BIRCH)
+        birch.receiver._store.directory = partial(find_known_accounts, birch.vault, BIRCH, False)
         folder, clock = birch.folder if channel == "folder" else None, lambda: self.ledger.now_ms
         self.outbox = Outbox(birch.database, clock, folder)
         self.delivery = InboundDelivery(

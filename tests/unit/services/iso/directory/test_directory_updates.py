@@ -1,0 +1,231 @@
+"""A gateway routes by the governor's newest list, with real signatures, receipts and books."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import msgspec
+import pytest
+from prometheus_client import CollectorRegistry
+
+from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank.listed_banks import check_directory
+from tallystick.deploy.doctor.findings import Verdict
+from tallystick.network.iso20022.values import Agent, BankTransfer
+from tallystick.network.wire import json_codec
+from tallystick.network.wire.bank_directory import Banks
+from tallystick.network.wire.eip712 import Digester, Domain
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.genesis import account_id, genesis_hash
+from tallystick.network.wire.transactions import Change
+from tallystick.services.database.blocks.receipts import build_receipt_at
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.tables.interbank import DIRECTORY
+from tallystick.services.iso.config import IsoConfig
+from tallystick.services.iso.delivery.account_check import find_foreign_instructions
+from tallystick.services.iso.delivery.root_keys import RootKeys
+from tallystick.services.iso.directory import store
+from tallystick.services.iso.directory.signed_file import SignedDirectory, encode_directory
+from tallystick.services.iso.directory.watch import DirectoryWatch
+from tallystick.services.iso.interbank import bank_file
+from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
+from tallystick.services.iso.metrics import GatewayMetrics
+from tallystick.services.personal_data.payee_directory import add_payees, list_entries
+from tallystick.services.personal_data.payee_entry import build_payee
+from tallystick.wallet.core.directory_listing import ListedBank, Listing, parse_listing
+from tallystick.wallet.keys.signers import LocalSigner
+from tests.books.harness import BooksHarness
+from tests.books.ledgers import ALDER, BIRCH, CENTRAL, FakeLedger
+
+BIC, OTHER_BIC, URL = "BANKFRPP", "CBNKDEFF", "https://127.0.0.1:1"
+
+
+class Scheme:
+    """A network in which the gateway under test belongs to `ALDER`."""
+
+    def __init__(self, folder, harness):
+        self.folder, self.harness, self.ledger = folder, harness, harness.fake_ledger
+        genesis, self.chain = self.ledger.genesis, self.ledger.ledger.chain
+        self.signers = {bank: LocalSigner.generate() for bank in (BIRCH, CENTRAL)}
+        self.wallet = Mock(
+            banks=Banks.of(genesis),
+            digester=Digester(Domain(self.chain, genesis_hash(genesis))),
+            network=Mock(genesis=genesis),
+            terms=Mock(chain=self.chain),
+            now_ms=lambda: self.ledger.now_ms,
+            find_bank=AsyncMock(),
+        )
+        self.wallet.badges.fetch_keys = AsyncMock(
+            side_effect=lambda bank: RootKeys((self.signers[bank].key,), 1)
+        )
+        (folder / "banks").mkdir()
+
+    def start_gateway(self, **settings):
+        harness, folder = self.harness, self.folder
+        settings |= {"exchange": folder, "imported_bank_files": folder / "banks"}
+        config = IsoConfig(folder, folder, folder, **settings)
+        metrics = GatewayMetrics(CollectorRegistry(), harness.database, self.wallet.now_ms)
+        return DirectoryWatch(config, harness.books, self.wallet, harness.vault, ALDER, metrics)
+
+    def update(self, **settings):
+        return self.harness.run(self.start_gateway(**settings).update())
+
+    def claim(self, bank, bic, version=1, url=URL, folder=".", signer=None):
+        """Write a bank's file, and return its settlement account."""
+        keys, account = [bytes(32)] * 3, account_id(self.chain, bank, version)
+        gateway = GatewayDescriptor("tallystick/hub-card", 1, self.chain, bank, version, url, *keys)
+        file = bank_file.BankFile(
+            "tallystick/bank", 1, version, "B", bic, account, version, gateway
+        )
+        key = self.signers[signer or bank]
+        file = bank_file.sign_bank_file(
+            file, self.wallet.digester, key.key, lambda digest: key.sign(digest, None)
+        )
+        (self.folder / folder / f"{bank}.bank.json").write_bytes(json_codec.to_json(file))
+        return account
+
+    def sign(self, bank, bic, sender=CENTRAL, url=URL, **fields):
+        listing = Listing((ListedBank(self.wallet.banks.name_of(bank), "B", bic, url, **fields),))
+        envelope = self.ledger._next_common_fields(self.ledger.get_root_holder(sender))
+        envelope["payload_root"] = listing.digest
+        change = Change(**envelope, limits=(), tiers=(), assets=(), roles=())
+        self.ledger.seal(self.ledger.purse.sign(change, sender))
+        self.harness.index_new_blocks()
+        position = LedgerPosition(len(self.ledger.blocks), 0)
+        return SignedDirectory(listing, self.write(build_receipt_at, position), ())
+
+    def deliver(self, directory):
+        (self.folder / "directory.json").write_bytes(encode_directory(directory))
+
+    def write(self, work, *args):
+        return self.harness.run(self.harness.database.write(work, *args))
+
+    def query(self, work, *args):
+        return self.harness.run(self.harness.books.run_query(work, *args))
+
+    def add_route(self, bic, account):
+        payees = [build_payee(bic, account, bic=bic)]
+        assert self.write(add_payees, self.harness.vault, ALDER, payees, [account], "me", 1).added
+
+    def list_routes(self):
+        entries = self.write(list_entries, self.harness.vault, ALDER)
+        return sorted((entry.payee.bic, entry.payee.account) for entry in entries)
+
+
+@pytest.fixture
+def scheme(tmp_path, monkeypatch):
+    monkeypatch.setattr(bank_file, "fetch_settlement_account", AsyncMock(return_value=None))
+    ledger = FakeLedger()
+    ledger.raise_level()
+    with BooksHarness(tmp_path, ledger) as harness:
+        yield Scheme(tmp_path, harness)
+
+
+def test_forged_unsigned_and_older_directories_are_refused(scheme):
+    account = scheme.claim(BIRCH, BIC)
+    scheme.claim(CENTRAL, BIC)
+    older, current = scheme.sign(CENTRAL, BIC), scheme.sign(BIRCH, BIC)
+    not_by_governor = scheme.sign(CENTRAL, BIC, sender=BIRCH)
+    forged_receipt = msgspec.structs.replace(current.receipt, transaction=older.receipt.transaction)
+    for directory in (
+        current,
+        older,
+        not_by_governor,
+        replace(current, listing=older.listing),
+        replace(older, receipt=forged_receipt),
+    ):
+        scheme.deliver(directory)
+        assert scheme.update()
+        assert scheme.list_routes() == [(BIC, account)]
+    (scheme.folder / "directory.json").write_bytes(msgspec.json.encode(older.listing))
+    assert scheme.update()
+
+    scheme.write(lambda connection: connection.execute(DIRECTORY.delete()))  # as after a restore
+    scheme.deliver(older)
+    assert not scheme.update()
+    assert scheme.list_routes() == [(BIC, account)]
+    (finding,) = scheme.query(check_directory, Mock(), "")
+    assert finding.severity is Verdict.ERROR
+    assert f"block {current.height}" in finding.message
+
+
+def test_first_directory_replaces_claims_and_keeps_the_operators_other_entries(scheme):
+    squatter = scheme.claim(CENTRAL, f"{BIC}500", folder="banks")
+    for bic in BIC, f"{BIC}500", "BANKITMM":
+        scheme.add_route(bic, squatter)
+    account, issuer = scheme.claim(BIRCH, BIC), bytes(range(20))
+    withdrawals = {"withdrawal_bic": f"{BIC}RSV", "withdrawal_account": issuer.hex()}
+    scheme.deliver(scheme.sign(BIRCH, BIC, **withdrawals))
+    assert scheme.update()
+    assert scheme.list_routes() == [(BIC, account), (f"{BIC}RSV", issuer), ("BANKITMM", squatter)]
+
+    scheme.deliver(scheme.sign(CENTRAL, OTHER_BIC))  # a BIC that this bank does not claim
+    assert scheme.update()
+    assert scheme.list_routes() == [("BANKITMM", squatter)]
+
+
+def test_bank_changes_its_account_alone_but_its_address_only_with_the_governor(scheme):
+    scheme.deliver(scheme.sign(BIRCH, BIC))
+    scheme.claim(BIRCH, BIC)
+    scheme.update()
+    new_url = "https://127.0.0.1:2"
+    account = scheme.claim(BIRCH, BIC, version=2, url=new_url)
+    scheme.update()
+    for ignored in {"version": 1}, {"version": 3, "signer": CENTRAL}:
+        scheme.claim(BIRCH, BIC, **ignored)
+        scheme.update()
+        assert scheme.list_routes() == [(BIC, account)]
+    get_descriptor = scheme.start_gateway()._updater.descriptors.get_approved_descriptor
+    assert scheme.harness.run(get_descriptor(BIRCH)).url == URL
+    scheme.deliver(scheme.sign(BIRCH, BIC, url=new_url))
+    scheme.update()
+    assert scheme.harness.run(get_descriptor(BIRCH)).url == new_url
+
+
+def test_listed_bic_is_refused_from_other_senders_even_if_its_bank_is_not_paid(scheme):
+    scheme.claim(BIRCH, BIC)
+    scheme.deliver(scheme.sign(BIRCH, BIC))
+    scheme.update(banks=(scheme.wallet.banks.name_of(CENTRAL),))
+    assert scheme.list_routes() == []
+    content = Mock(spec=BankTransfer, instructing=Agent(f"{BIC}500", None, None, None, None))
+    senders = {b"o" * 32: BIRCH, b"x" * 32: CENTRAL}
+    payments = [(SimpleNamespace(payment=id_), Mock(content=content)) for id_ in senders]
+
+    def find_accounts(snapshot, identifiers):
+        return store.find_known_accounts(scheme.harness.vault, ALDER, True, snapshot, identifiers)
+
+    rejections = scheme.query(find_foreign_instructions, senders, None, payments, find_accounts)
+    assert list(rejections) == [b"x" * 32]
+
+
+def test_delayed_instance_cannot_undo_a_newer_directory(scheme):
+    run, vault = scheme.harness.run, scheme.harness.vault
+    delayed = scheme.start_gateway()._updater
+    account = scheme.claim(BIRCH, BIC)
+    scheme.claim(CENTRAL, BIC)
+    for _ in "first directory", "later directory":
+        scheme.deliver(scheme.sign(CENTRAL, BIC))
+        outdated = run(delayed.plan(run(delayed.select()), vault))
+        scheme.deliver(scheme.sign(BIRCH, BIC))
+        duplicate = run(delayed.plan(run(delayed.select()), vault))
+        scheme.update()
+        run(delayed.apply(duplicate, vault))
+        with pytest.raises(OperationalError, match="another process"):
+            run(delayed.apply(outdated, vault))
+        assert scheme.list_routes() == [(BIC, account)]
+        assert run(delayed.plan(run(delayed.select()), vault)) is None
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ({"bic": f"{BIC}500"}, f"{BIC} is listed 2 times"),
+        ({"member": "a"}, "a is listed 2 times"),
+        ({"withdrawal_bic": f"{BIC}RSV", "withdrawal_account": "0" * 40}, "another branch"),
+        ({"withdrawal_bic": f"{OTHER_BIC}RSV"}, "needs both"),
+    ],
+)
+def test_ambiguous_list_is_refused(fields, message):
+    first = {"member": "a", "name": "A", "bic": BIC, "gateway": URL}
+    with pytest.raises(Refused, match=message):
+        parse_listing({"bank": [first, first | {"member": "b", "bic": OTHER_BIC} | fields]})
