@@ -71,6 +71,7 @@ nav:
       - guides/iso20022-gateway.md
       - guides/instant-payments.md
       - guides/delivery-versus-payment.md
+      - guides/other-ledgers.md
       - guides/payment-files.md
       - guides/kafka.md
       - guides/web3.md
@@ -92,6 +93,7 @@ nav:
       - operations/install.md
       - operations/found-a-network.md
       - operations/run-a-bank.md
+      - operations/directory.md
       - operations/high-availability.md
       - operations/monitoring.md
       - operations/backup-and-recovery.md

@@ -117,6 +117,8 @@ def test_gateway_client_pays_and_acknowledges(connect, sandbox):
         messages = (HubMessage(entry["document"]) for entry in entries)
         return (payment.uetr, "ACSC") in [(message.uetr, message.status) for message in messages]
 
+    listed_bics = [bank["bic"] for bank in call("iso_directory")["banks"]]
+    assert listed_bics == [sandbox.own.bic, sandbox.other.bic]
     assert HubMessage(call("iso_take", body=payment.xml).decode()).uetr == payment.uetr
     wait_until(find_settlement, "the outbox has no ACSC")
     assert HubMessage(call("iso_answers", uetr=payment.uetr).decode()).status == "ACSC"

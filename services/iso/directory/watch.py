@@ -23,6 +23,7 @@ from tallystick.wallet.errors import WalletError
 POLL_INTERVAL_S: Final = 2.0
 IDLE_POLLS_MAX: Final = 30
 """After this many polls without a changed file, the store and the books are compared again."""
+RETRY_POLLS: Final = 5
 START_S_MAX: Final = 5.0
 """The longest time by which the first update delays the gateway's start."""
 
@@ -68,7 +69,7 @@ class DirectoryWatch:
                 versions = await asyncio.to_thread(_list_file_versions, exchange)
                 is_current = await self.update()
                 self._stale.set(not is_current)
-                for _ in range(IDLE_POLLS_MAX if is_current else 1):
+                for _ in range(IDLE_POLLS_MAX if is_current else RETRY_POLLS):
                     await asyncio.sleep(POLL_INTERVAL_S)
                     if await asyncio.to_thread(_list_file_versions, exchange) != versions:
                         break
