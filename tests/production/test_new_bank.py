@@ -18,18 +18,20 @@ class NewBank(ProductionBank):
 
 
 def admit_bank(production: ProductionNetwork) -> NewBank:
-    """On the ordinary form, a founder that has run only its validator becomes the new bank."""
+    """Admit the bank to the ledger. Only validators' operators and the governor take part."""
     consortium = production.consortium
     if production.is_confidential:
-        consortium.admit_to_feed("bank-c")
-    folder = consortium.folder / "bank-c-safe"
-    return NewBank(consortium.parties["bank-c"], RootKeySafe(folder / "a", folder / "b", None))
+        consortium.admit_to_feed("bank-d")
+    else:
+        consortium.make_validator(consortium.admit("bank-d"))
+    folder = consortium.folder / "bank-d-safe"
+    return NewBank(consortium.parties["bank-d"], RootKeySafe(folder / "a", folder / "b", None))
 
 
 def publish_as_in_guide(production: ProductionNetwork) -> None:
     governor = production.central_bank
     draft, publish = map(shlex.split, re.findall(r"(?m)^tallystick (.*)", GUIDE))
-    assert "BANKITMM is bank-c" in governor.run(*draft)
+    assert "BANKESMM is bank-d" in governor.run(*draft)
     governor.run(*publish, "--approvals=directory-approval.json")
     shown = governor.run("directory", "show", "directory.toml")
     (fingerprint,) = re.findall(r"Fingerprint: (\w+)", shown)
@@ -39,9 +41,9 @@ def publish_as_in_guide(production: ProductionNetwork) -> None:
 
 
 def test_new_bank_is_funded_and_pays_without_a_command_at_other_banks(production, monkeypatch):
+    bank = admit_bank(production)
     actors = set()
     monkeypatch.setattr(production.consortium, "on_command", lambda name, *_: actors.add(name))
-    bank = admit_bank(production)
     bank.write_settings({"directory": True, "banks": []}, {})
     bank.edit_settings(lambda text: text.replace('"EUR"\n', '"EUR"\nlow_balance = "2,000"\n', 1))
     bank.run_setup()
