@@ -25,6 +25,7 @@ RETRY_DELAY_S: Final = 2.0
 DEAD_ROWS_MAX: Final = 100_000
 """The number of dead rows at which autovacuum cleans a table that is also a queue."""
 
+_UNDEFINED_TABLE: Final = "42P01"
 _BUILD_LOCK: Final = int.from_bytes(b"tllyindx")
 _VACUUMED_TABLES: Final = text("""
     SELECT relation::regclass::text FROM pg_locks
@@ -38,9 +39,14 @@ log = logging.getLogger("tallystick.books")  # in a command, structlog would wri
 
 
 def create_index_online(name: str, table: str, columns: Sequence[str], where: str = "") -> None:
-    """Create an index in a migration, or after its commit if the table is large."""
+    """Create an index in a migration, or after its commit if the table is large.
+
+    `columns` are names or SQL expressions, and `where` is the condition of a partial index.
+    """
     connection = op.get_bind()
-    quoted_columns = ", ".join(f'"{column}"' for column in columns)
+    quoted_columns = ", ".join(
+        f'"{column}"' if column.isidentifier() else column for column in columns
+    )
     definition = f"ON {table} ({quoted_columns})" + (f" WHERE {where}" if where else "")
     if is_large_table(connection, table):
         _defer_index(connection, name, f"CREATE INDEX CONCURRENTLY {name} {definition}")
@@ -113,7 +119,11 @@ async def build_pending_indexes(session: Any) -> None:
         if await session.fetchval("SELECT to_regclass('pending_indexes')") is None:
             return
         for name, statement in await session.fetch("SELECT name, statement FROM pending_indexes"):
-            await _build_index(session, name, statement)
+            try:
+                await _build_index(session, name, statement)
+            except Exception as error:
+                if get_sqlstate(error) != _UNDEFINED_TABLE:  # a rebuild drops a generation's tables
+                    raise
         await session.execute("DROP TABLE pending_indexes")
 
 

@@ -3,12 +3,13 @@ of them after the token secret has been replaced. Finds stored payments by `TxId
 """
 
 import asyncio
+import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 import structlog
-from sqlalchemy import Column, ColumnElement, Connection, Table, bindparam, select, true, update
+from sqlalchemy import Column, ColumnElement, Connection, Table, bindparam, select, update
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.entry_details import extract_details
@@ -58,12 +59,14 @@ class MessageIndexer:
         The tokens that only status requests need come last, because payments wait for the others.
         """
         for table in _TABLES:
-            is_unindexed = table.c.transaction_token.is_(None)
-            while await self.database.read(_has_rows, table, is_unindexed):
-                await self.database.write(_index_batch, self.vault, table, is_unindexed)
+            token = table.c.transaction_token
+            while not await self.database.read(is_index_complete, token):
+                await self.database.write(_index_batch, self.vault, table, token.is_(None), token)
         for table in _TABLES:
             while not await self.database.read(is_index_complete, table.c.message_token):
+                started_s = time.monotonic()
                 await self.database.write(_add_request_tokens, self.vault, table)
+                await asyncio.sleep(time.monotonic() - started_s)  # leaves time for payments
 
 
 def recompute_search_tokens(
@@ -117,13 +120,9 @@ def find_payments_with_uetr(
 
 def is_index_complete(connection: Connection, column: Column[bytes]) -> bool:
     """Return whether every message has the search token in this column."""
-    return not _has_rows(connection, column.table, column.is_(None))
-
-
-def _has_rows(connection: Connection, table: Table, condition: ColumnElement[bool]) -> bool:
-    return (
-        connection.scalar(select(true()).select_from(table).where(condition).limit(1)) is not None
-    )
+    # Without the order, PostgreSQL scans the table while its statistics still show many NULLs.
+    query = select(column).where(column.is_(None)).order_by(column).limit(1)
+    return connection.execute(query).first() is None
 
 
 def _index_batch(
@@ -151,7 +150,7 @@ def _add_request_tokens(connection: Connection, vault: Vault, table: Table) -> N
         return [by_key.get(key, NO_TOKENS) for key in group]
 
     query = select(table.c.key).where(table.c.message_token.is_(None)).limit(BATCH_ROWS)
-    keys = list(connection.scalars(query))
+    keys = list(connection.scalars(query.order_by(table.c.message_token)))
     intact = dict(decrypt_intact(compute_group_tokens, keys))
     values = [
         {

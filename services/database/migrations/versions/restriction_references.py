@@ -1,9 +1,11 @@
-"""Index the existing generations' restrictions by reference. Plain payments never write to them."""
+"""Index the existing generations' restrictions by reference."""
 
 import re
 
 import sqlalchemy as sa
 from alembic import op
+
+from tallystick.services.database.online_migration import create_index_online
 
 revision = "restriction_references"
 down_revision = "stopped_payments"
@@ -12,7 +14,6 @@ down_revision = "stopped_payments"
 def upgrade() -> None:
     for table in sa.inspect(op.get_bind()).get_table_names():
         if match := re.fullmatch(r"restrictions_([0-9]+)", table):
-            op.execute(
-                f"CREATE INDEX IF NOT EXISTS restrictions_reference_end_{match[1]} "
-                f"ON {table} (substr(reference, 25), kind, position)"
-            )
+            name = f"restrictions_reference_end_{match[1]}"
+            op.execute(f"DROP INDEX IF EXISTS {name}")  # a rebuild can precede the migration
+            create_index_online(name, table, ["substr(reference, 25)", "kind", "position"])
