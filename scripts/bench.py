@@ -12,6 +12,7 @@ BENCHES = {
     "settling": ("settlement:main", "throughput, finality, a leader crash and overload"),
     "growth": ("growth:main", "throughput, memory, disk and restart time by number of accounts"),
     "ledger-age": ("ledger_age.main:main", "memory and CPU time of every job on an old ledger"),
+    "bank-age": ("bank_age.main:main", "a bank with many customers, payments and hits"),
     "join": ("join:main", "load on the validators while a new node downloads a snapshot"),
     "books": ("books:main", "the books service's load on the nodes, its lag and response times"),
     "cache": ("cache:main", "the books service's cache, and one bank's heavy use of it"),

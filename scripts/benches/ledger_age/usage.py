@@ -3,7 +3,7 @@
 import os
 import signal
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import count
@@ -31,13 +31,18 @@ class Usage(NamedTuple):
 
 
 def measure_command(
-    log: Path, memory_mb_max: int, *words: object, until: Callable[[], bool] | None = None
+    log: Path,
+    memory_mb_max: int,
+    *words: object,
+    until: Callable[[], bool] | None = None,
+    cwd: Path | None = None,
+    exit_codes: Container[int] = (0,),
 ) -> Usage:
     """Run `tallystick WORDS…` to its end, or stop a server once `until` returns True.
 
     Raises `ScriptError` if the command fails, or is killed for exceeding `memory_mb_max`.
     """
-    child = ChildProcess.start(log.stem, tallystick_command(*map(str, words)), log)
+    child = ChildProcess.start(log.stem, tallystick_command(*map(str, words)), log, cwd=cwd)
     with ThreadPoolExecutor(1) as pool:
         sampling = pool.submit(_sample_until_exit, child.process, memory_mb_max)
         try:
@@ -54,10 +59,10 @@ def measure_command(
             usage = sampling.result()
         finally:
             if not sampling.done():
-                _kill_process_tree(child.pid)
+                kill_process_tree(child.pid)
     if usage.memory_mb > memory_mb_max:
         raise ScriptError(f"{child.name} exceeded its memory limit of {memory_mb_max:,} MB")
-    if status := child.process.returncode:
+    if (status := child.process.returncode) not in exit_codes:
         raise ScriptError(f"{child.name} exited with status {status}:\n{tail_log(log)}")
     return usage
 
@@ -72,13 +77,18 @@ def _sample_until_exit(process: subprocess.Popen[bytes], memory_mb_max: int) -> 
             pids = list(_iter_process_tree(process.pid))
         peak_mb = max(peak_mb, sum(map(_read_memory_mb_if_running, pids)))
         if peak_mb > memory_mb_max:
-            _kill_process_tree(process.pid)
+            kill_process_tree(process.pid)
         sleep(SAMPLE_INTERVAL_S)
     process.returncode = os.waitstatus_to_exitcode(status)
     return Usage(peak_mb, round(resources.ru_utime + resources.ru_stime, 2))
 
 
-def _kill_process_tree(root_pid: int) -> None:
+def read_tree_memory_mb(root_pid: int) -> int:
+    """Return the anonymous memory of a process and its descendants."""
+    return sum(map(_read_memory_mb_if_running, _iter_process_tree(root_pid)))
+
+
+def kill_process_tree(root_pid: int) -> None:
     for pid in list(_iter_process_tree(root_pid)):
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)

@@ -27,12 +27,15 @@ from tallystick.services.iso import api, scheduler, worker
 from tallystick.services.iso.delivery import handovers
 from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tallystick.services.iso.payment import duplicate_check, waiting_capacity
+from tallystick.services.iso.reports.message_source import GatewayMessages
 from tallystick.services.iso.status import markers
 from tallystick.services.iso.status.lookups import Unavailable, Unused
-from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.iso.store.stored_messages import split_subject_ids
+from tallystick.services.iso.store.unproven_messages import list_unresolved_messages
 from tallystick.services.personal_data import vault
 from tallystick.wallet.transport.endpoints import Silent
+from tests import query_growth
 from tests.e2e.gateway.gateway_pair import payer, serve_payer
 from tests.e2e.gateway.stepped_gateway import build_customer_file, build_message, execute_sql
 from tests.work_counts import count_work
@@ -108,6 +111,30 @@ async def test_work_per_batch_does_not_grow_with_its_size(payer, tmp_path, deliv
             if deliver_to == "folder":
                 expected += Counter(FOLDER_PER_BATCH) + Counter(fsyncs=size)
             assert work.counts == expected, work.describe()
+
+
+async def test_no_frequent_query_grows_with_the_banks_history(payer, tmp_path):
+    uetr, bank = str(uuid.uuid4()), payer.network.bank_ids[payer.bank]
+    with query_growth.record_statements() as statements:
+        async with serve_payer(payer, tmp_path) as (hub, post):
+            gateway, keys = hub.gateway, hub.gateway.worker._parts.vault
+            payment, request = build_message(uetr), build_message(uetr, "pacs.028.001.03")
+            for text in payment, payment, request, *build_payments(1, has_transaction_ids=True):
+                assert "<TxSts>ACSC<" in await post(text)
+            await gateway.monitor.check()
+            await gateway.worker.report_overdue()
+            await gateway.indexer.index_missing()
+            await gateway.reports.delete_expired()
+            await gateway.outbox.flush()
+            await hub.database.read(message_store.read_backlog)
+            await hub.database.read(list_unresolved_messages)
+            await hub.database.read(GatewayMessages().search, keys, bank, "E-1")
+            await hub.database.write(interbank_store.delete_expired, unix_ms())
+    assert len(statements) > 25
+    statements[unindexed := "SELECT name FROM iso_messages WHERE came_ms = 0"] = ()
+    with query_growth.copy_database(tmp_path / "books.sqlite") as copy:
+        assert query_growth.find_scans(copy, statements) == [f"SCAN iso_messages: {unindexed}"]
+        assert query_growth.find_growing_statements(copy, statements) == [unindexed]
 
 
 async def test_claim_adds_two_requests_and_a_lost_claim_has_no_effect(payer, tmp_path):

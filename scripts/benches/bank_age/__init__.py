@@ -1,0 +1,1 @@
+"""The benchmark of a bank with many customers, counterparties, payments and hits."""

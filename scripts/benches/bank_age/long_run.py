@@ -1,0 +1,66 @@
+"""Runs the bank at a steady rate, with a day's operations between a quiet first and last sixth."""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from itertools import count, pairwise
+
+from benches.bank_age import commands
+from benches.bank_age.jobs import BankJobs
+from benches.runner import Result, log_progress
+
+INSTANT_EVERY = 5
+"""Every fifth payment is instant. It is odd, because the direction alternates."""
+
+
+async def run_with_events(jobs: BankJobs, minutes: float, per_s: float) -> Result:
+    """Return the services' usage in each quiet period, and the instant payments that each lost.
+
+    The rate is half of the measured peak unless `per_s` is given. Slow events extend the run.
+    """
+    result: Result = {}
+    if not per_s:
+        await jobs.measure_payments()
+        per_s = jobs.peak_per_s / 2
+    sixth_s, started_s = 10 * minutes, time.monotonic()
+    starts_s: dict[str, float] = {}
+
+    async def observe(name: str, seconds: float) -> None:
+        usage = await jobs.observe(asyncio.sleep(seconds), per_s * seconds)
+        result.update({f"{name}, {service}": figures for service, figures in usage.items()})
+
+    # The failover restarts the services, so a leak shows in the period before it.
+    events: dict[str, Callable[[], Awaitable[object]]] = {
+        "warm-up": partial(asyncio.sleep, sixth_s / 2),
+        "first sixth": partial(observe, "first sixth", sixth_s),
+        "statement": jobs.measure_statement,
+        "backup": partial(jobs.run, commands.back_up, jobs.bank),
+        "imports": jobs.measure_imports,
+        "erasure": jobs.measure_erasure,
+        "before the failover": lambda: observe(
+            "before the failover", max(sixth_s / 2, started_s + 4.5 * sixth_s - time.monotonic())
+        ),
+        "failover": jobs.measure_failover,
+        "recovery": partial(asyncio.sleep, sixth_s / 2),
+        "last sixth": partial(observe, "last sixth", sixth_s),
+    }
+    async with asyncio.TaskGroup() as group:
+        sender = group.create_task(_send_steadily(jobs, per_s, group))
+        for name, event in events.items():
+            log_progress(f"{time.strftime('%X')} {name}")
+            starts_s[name] = time.monotonic()
+            await event()
+        sender.cancel()
+    periods = pairwise([*starts_s.values(), time.monotonic()])
+    for name, (start_s, end_s) in zip(starts_s, periods, strict=True):
+        lost = sum(start_s <= sent_s < end_s for sent_s in jobs.traffic.rejection_times_s)
+        result[name] = {"seconds": round(end_s - start_s), "instant_timeouts": lost}
+    return result | {"rate": {"per_s": round(per_s, 1)}}
+
+
+async def _send_steadily(jobs: BankJobs, per_s: float, group: asyncio.TaskGroup) -> None:
+    started_s = time.monotonic()
+    for number in count():
+        await asyncio.sleep(started_s + number / per_s - time.monotonic())  # paces the load
+        group.create_task(jobs.traffic.pay(number % 2 == 0, number % INSTANT_EVERY == 0))

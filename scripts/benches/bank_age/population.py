@@ -1,0 +1,70 @@
+"""Invents customers, counterparties and their payments. A number always gives the same person."""
+
+import uuid
+from datetime import UTC, datetime
+from itertools import product
+from pathlib import Path
+from random import Random
+from typing import NamedTuple
+
+from localnet.gateway import BICS
+from localnet.hub_messages import Order, render_transfer
+from tallystick.hub import Customer, build_iban
+
+AGED, PEER, FORMER_PEER = "bank-a", "bank-b", "bank-c"
+"""The history's payments are with `FORMER_PEER`, which runs no services."""
+_SYLLABLES = [
+    first + last for first, last in product("bdfghjklmnprstwz", ("a", "el", "in", "or", "u"))
+]
+_BANK_CODES = {"DE": "77777777", "FR": "7777777777777", "IT": "X777777777777"}
+_GIVEN_NAMES = 2_000
+PARTIES_MIN = 1_000
+"""The people among whom payments are spread, if the bank has fewer."""
+
+
+class Size(NamedTuple):
+    """How much a bank has of each thing that grows."""
+
+    customers: int = 0
+    counterparties: int = 0
+    payments: int = 0
+    hits: int = 0
+
+
+def build_word(number: int) -> str:
+    base = len(_SYLLABLES)
+    return "".join(_SYLLABLES[number // base**power % base] for power in range(3)).title()
+
+
+def build_person(bank: str, number: int) -> Customer:
+    """Return a customer of a bank. Many share a given name or a surname."""
+    rng, country = Random(f"{bank} {number}"), BICS[bank][4:6]
+    name = f"{build_word(251 * rng.randrange(_GIVEN_NAMES))} {build_word(rng.getrandbits(32))}"
+    iban = build_iban(country, f"{_BANK_CODES[country]}{number:010}")
+    return Customer(name, build_word(rng.randrange(3_000)), country, iban, BICS[bank])
+
+
+def build_order(rng: Random, customer: Customer, other: Customer, is_outgoing: bool) -> Order:
+    debtor, creditor = (customer, other) if is_outgoing else (other, customer)
+    text = f"Invoice {rng.getrandbits(24)} of {build_word(rng.getrandbits(32))}"
+    return Order(str(uuid.uuid4()), debtor, creditor, rng.randrange(1, 100), text)
+
+
+def render_payment(order: Order) -> bytes:
+    """Return a pacs.008 with a `TxId` and full addresses."""
+    text = render_transfer(order, datetime.now(UTC).date())
+    for party in order.debtor, order.creditor:
+        number, start = int(party.iban[-10:]), f"<Nm>{party.name}</Nm><PstlAdr>"
+        street = f"<StrtNm>{build_word(number)} Road</StrtNm><BldgNb>{number % 90 + 1}</BldgNb>"
+        text = text.replace(start, f"{start}{street}<PstCd>{10_000 + number % 90_000}</PstCd>")
+    return text.replace("<UETR>", f"<TxId>{uuid.uuid4().hex[:20]}</TxId><UETR>").encode()
+
+
+def write_customers(path: Path, numbers: range, account: str) -> Path:
+    """Write a file for `payees import`, in which every customer is on the settlement account."""
+    with path.open("w") as file:
+        file.write("name,customer_number,iban,account\n")
+        for number in numbers:
+            customer = build_person(AGED, number)
+            file.write(f"{customer.name},C{number},{customer.iban},{account}\n")
+    return path
