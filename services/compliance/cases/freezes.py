@@ -95,6 +95,13 @@ def list_unfrozen_accounts(
     return unfrozen_accounts
 
 
+def has_freeze(snapshot: ReadSnapshot, bank: int, reference: bytes) -> bool:
+    """Return whether a restriction with this reference stops any of the bank's accounts."""
+    query = select(snapshot.tables.controls.restrictions).where(HAS_STOP_FLAG)
+    query = query.filter_by(bank=bank, ended=None, reference=reference)
+    return snapshot.connection.execute(query.limit(1)).first() is not None
+
+
 def read_credit_freezes(snapshot: ReadSnapshot, bank: int) -> dict[bytes, int]:
     """Return the position of the latest restriction on each account that may not be credited."""
     controls = snapshot.tables.controls

@@ -36,6 +36,7 @@ def _block_conditions(snapshot: ReadSnapshot, bank: int) -> tuple[ColumnElement[
         restrictions.bank + 0 == bank,  # The index of references is more selective.
         restrictions.subject == stopped.account,
         restrictions.reference == stopped.digest,
+        restrictions.asset == stopped.asset,
         restrictions.amount_minor >= stopped.amount_minor,
     )
     return (

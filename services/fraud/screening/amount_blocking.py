@@ -227,10 +227,10 @@ def _plan_block(enforcement: Enforcement) -> _Step:
         return _Step()
     # From level 10, a reviewer's smaller block under the same reference is raised.
     can_raise = enforcement.is_pooled and not enforcement.needs_permission
-    if enforcement.placed_minor and not (
-        can_raise and enforcement.lacks_block and not enforcement.seized_minor
-    ):
+    if enforcement.placed_minor and (enforcement.seized_minor or not enforcement.lacks_block):
         return _Step()
+    if enforcement.placed_minor and not can_raise:
+        return _Step(refusal=_FORBIDDEN)  # as the ledger would respond
     # On a bank's own account, a block needs free funds for all of it.
     # An outgoing payment is tried once anyway, because from level 9 funds may never help.
     # From level 10, so is an incoming one, which saves adding up all other blocks.

@@ -366,6 +366,10 @@ class HitEnforcement:
                 continue
             level = await self._books.run_query(read_level)
             results = await submit_freezes(self._submit, drafts, level.allows_plain_freeze)
+            # The ledger refuses a lift under an occupied reference even if nothing is frozen there.
+            is_refused = not should_freeze and RejectReason.NOT_PERMITTED in results
+            if is_refused and not await self._books.run_query(freezes.has_freeze, bank, reference):
+                results = [item for item in results if item is not RejectReason.NOT_PERMITTED]
             refusals = (
                 reason.code
                 for reason in results

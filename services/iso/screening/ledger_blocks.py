@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from sqlalchemy import Row, select
 
 from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
+from tallystick.network.proofs.governance_records import ATTESTER
 from tallystick.network.proofs.uetr_ids import list_attempt_ids
 from tallystick.network.wire.transactions import Restrict, Seize
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
@@ -18,6 +19,7 @@ from tallystick.services.compliance.restores.reopening import read_restored_ms
 from tallystick.services.compliance.screening.requests import list_gateway_accounts
 from tallystick.services.compliance.screening.stopped_payments import load_stopped_payments
 from tallystick.services.database.cursor import decode_position, last_block_position
+from tallystick.services.database.queries.bank_accounts import derive_root_account
 from tallystick.services.database.queries.periods import get_block_time_ms
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.controls import reference_end
@@ -68,7 +70,8 @@ def read_payment_blocks(
     is_complete = snapshot.as_of.time_ms >= read_restored_ms(snapshot.connection)
     results = {}
     for id_ in hits:
-        blocks = [_build_block(snapshot, versions[end]) for end in suffixes[id_] & versions.keys()]
+        rows = [row for end in suffixes[id_] for row in versions.get(end, ())]
+        blocks = _build_blocks(snapshot, rows, {hit.digest for hit in hits[id_]})
         shared = [end for end in outcomes[id_].values() if end.position in in_overflow]
         blocks += [AmountBlock(end.digest_end, is_seized=False) for end in shared]
         results[id_] = PaymentBlocks(blocks, is_complete)
@@ -132,8 +135,37 @@ def _read_versions(
     return dict(versions)
 
 
+def _build_blocks(
+    snapshot: ReadSnapshot, versions: Sequence[LedgerRow], digests: Collection[bytes]
+) -> list[AmountBlock]:
+    """Return a block per account and reference, because a sender can imitate a digest's suffix."""
+    known_suffixes = set(map(id_suffix, digests))
+    histories = defaultdict[tuple[bytes, bytes], list[LedgerRow]](list)
+    for row in sorted(versions, key=lambda row: (row.position, row.step)):
+        if row.reference in digests or id_suffix(row.reference) not in known_suffixes:
+            histories[row.subject, row.reference].append(row)
+    blocks = []
+    for history in histories.values():
+        block = _build_block(snapshot, history)
+        if block.is_seized or not _is_withdrawn_by_attester(snapshot, history):
+            blocks.append(block)
+    return blocks
+
+
+def _is_withdrawn_by_attester(snapshot: ReadSnapshot, versions: Sequence[LedgerRow]) -> bool:
+    """Return whether the attester has lifted its own block, which is no decision of reviewers."""
+    last = versions[-1]
+    if not _is_lift(last) or last.actor == derive_root_account(snapshot.genesis, last.bank):
+        return False
+    roles = snapshot.tables.controls.bank_roles.c
+    query = select(roles.holder).filter_by(bank=last.bank, role=ATTESTER)
+    query = query.where(roles.position < last.position).order_by(roles.position.desc())
+    is_own = any(row.actor == last.actor and not _is_lift(row) for row in versions)
+    return is_own and bool(snapshot.connection.scalar(query.limit(1)) == last.actor)
+
+
 def _build_block(snapshot: ReadSnapshot, versions: Sequence[LedgerRow]) -> AmountBlock:
-    last = max(versions, key=lambda row: (row.position, row.step))
+    last = versions[-1]
     height = decode_position(last.position).height
     return AmountBlock(
         id_suffix(last.reference),
