@@ -34,6 +34,7 @@ from tallystick.services.iso.messages.message_ids import PAYMENT_CONTENT_TYPES
 from tallystick.services.iso.monitor import Monitor
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.freeze_watch import FreezeWatch
+from tallystick.services.iso.payment.held_rechecks import HeldRechecks
 from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.peer_backlog import PeerBacklog
 from tallystick.services.iso.payment.pending_watch import PendingWatch
@@ -110,6 +111,7 @@ class RunningGateway:
     async def _run_jobs(self) -> None:
         """Run the jobs that one instance does for all."""
         jobs = self.delivery, self.notifier, self.lost_messages, self.indexer, self.returns
+        rechecks = HeldRechecks(self.pending.books, self.pending.account, self.pending.now_ms)
         await _run_together(
             job.run()
             for job in (
@@ -119,6 +121,7 @@ class RunningGateway:
                 self.offers,
                 self.reports,
                 self.directory,
+                rechecks,
             )
             if job
         )

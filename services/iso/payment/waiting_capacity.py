@@ -34,6 +34,8 @@ from tallystick.services.sql.connections import require_primary
 
 RECOUNT_MS: Final = 5_000
 """The lifetime of a count. The bank's staff can take places too."""
+RECOUNT_MS_PER_HOLD: Final = 1
+"""Extends that lifetime, because a count visits every hold."""
 POLL_S: Final = 0.25
 WAIT_MS_MAX: Final = 10_000
 """The age up to which a batch waits for payments in flight to free their places."""
@@ -66,6 +68,7 @@ class WaitingCapacity:
     bank: int
     account: bytes
     now_ms: Callable[[], int]
+    _holds: int = 0
     _full_until_s: float = -math.inf
     _refused_until_s: dict[str, float] = field(default_factory=dict)
     """Until when the hub must keep its new ordinary payments, by asset."""
@@ -98,11 +101,13 @@ class WaitingCapacity:
         if not (count := sum(map(_needs_place, payments))):
             return set()
         now_ms, payer = self.now_ms(), {"payer": self.account}
-        period = {"earliest_ms": now_ms - RECOUNT_MS, "latest_ms": now_ms + RECOUNT_MS}
+        lifetime_ms = RECOUNT_MS + RECOUNT_MS_PER_HOLD * self._holds
+        period = {"earliest_ms": now_ms - lifetime_ms, "latest_ms": now_ms + RECOUNT_MS}
         if connection.execute(_TAKE, {**payer, **period, "count": count}).rowcount:
             return set()
         connection.execute(_SET, {**payer, "now_ms": now_ms, "count": 0})  # takes the lock
         room = self._count_places(self.books.open_snapshot(connection))
+        self._holds = room.holds
         excess = _find_excess(room, payments)
         connection.execute(_SET, {**payer, "now_ms": now_ms, "count": room.allowance})
         return excess

@@ -2,19 +2,24 @@
 
 import asyncio
 from collections import Counter
+from unittest.mock import Mock
 
 import pytest
+from sqlalchemy import insert, select
 
+from tallystick.deploy.bank import checks
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions import Priority
+from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES
 from tallystick.services.iso.messages.queue_terms import QueueTerms
-from tallystick.services.iso.payment import waiting_capacity, waiting_room
+from tallystick.services.iso.payment import held_rechecks, waiting_capacity, waiting_room
 from tallystick.services.iso.payment.payment_signer import SigningTerms
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.services.iso.payment.waiting_capacity import WaitingCapacity
 from tallystick.services.iso.payment.waiting_room import WaitingRoom
 from tallystick.services.iso.store import message_store
+from tallystick.services.iso.worker import CLAIM_MS
 from tests.books.hub_customers import ERIKA, make_order, open_hub_bank
 from tests.books.ledgers import ALDER
 
@@ -92,3 +97,74 @@ async def test_instances_share_the_places_of_held_payments_and_those_in_flight(
         assert not await first.remove_postponed([late])
         assert not first.should_refuse(messages)
         assert await database.write(sign, first, payments[7:]) == late
+
+
+@pytest.fixture
+async def bank(database, tmp_path):
+    """A bank with three signed and answered messages: held, failed, and not yet ordered."""
+
+    def sign_and_answer(connection):
+        message_store.store_signed(connection, dict.fromkeys(bank.numbers, b"signed"))
+        answer = insert(ANSWERS).values(status="PDNG", sealed=b"", made_ms=0, staged=0)
+        for number in connection.scalars(select(MESSAGES.c.number)).all():
+            connection.execute(answer.values(id=str(number), message=number))
+
+    async with open_hub_bank(database, tmp_path) as bank:
+        orders = [make_order(ERIKA, 1) for _ in range(3)]
+        await bank.check(*orders)
+        rows = await database.read(message_store.find_messages, [order.id for order in orders])
+        bank.numbers = [rows[order.id].number for order in orders]
+        await database.write(sign_and_answer)
+        held, failed = bank.ledger.seal(
+            bank.make_payment(bank.settlement, 1_00, orders[0].id),
+            bank.make_payment(bank.settlement, 10**15, orders[1].id),
+        )
+        assert (held.status, failed.status) == (Status.HELD, Status.REJECTED)
+        await bank.catch_up()
+        yield bank
+
+
+async def test_payment_with_a_withheld_rejection_takes_no_place(bank):
+    assert await bank.books.run_query(waiting_room.count_in_flight, bank.settlement.account) == 1
+
+
+async def test_count_lasts_longer_the_more_holds_it_has_visited(bank, monkeypatch):
+    read_room = Mock(side_effect=lambda *_: WaitingRoom(80_000, holds=20_000))
+    monkeypatch.setattr(waiting_capacity, "read_waiting_room", read_room)
+    clock = Mock(side_effect=[0, 25_000, 25_001])
+    capacity = WaitingCapacity(bank.books, ALDER, bank.settlement.account, clock)
+    for reads in (1, 1, 2):
+        await bank.database.write(capacity.take_places, [route(make_order(ERIKA, 1))])
+        assert read_room.call_count == reads
+
+
+async def test_lookup_of_a_hold_is_deferred_until_its_turn_while_books_are_current(
+    bank, monkeypatch
+):
+    async def defer(due_in_ms, turn_in_ms, lag_ms=0):
+        now_ms = bank.ledger.now_ms + lag_ms
+        monkeypatch.setattr(held_rechecks, "id_suffix", lambda _: now_ms + turn_in_ms)
+        await bank.database.write(message_store.reschedule, bank.numbers, now_ms + due_in_ms)
+        rechecks = held_rechecks.HeldRechecks(bank.books, bank.settlement.account, lambda: now_ms)
+        await rechecks.defer_lookups()
+        query = select(MESSAGES.c.due_ms - now_ms).order_by(MESSAGES.c.number)
+        held_ms, *others = await bank.database.read(lambda store: store.scalars(query).all())
+        assert others == [due_in_ms, due_in_ms]
+        return held_ms
+
+    assert await defer(5_000, 500_000) == 60_000
+    assert await defer(5_000, 20_000) == 20_000
+    assert await defer(5_000, 5_000) == 5_000
+    assert await defer(5_000, 500_000, lag_ms=120_000) == 5_000
+    assert await defer(CLAIM_MS, 500_000) == CLAIM_MS
+
+
+@pytest.mark.parametrize(
+    ("free_holds", "queued", "warnings"), [(101, 899, 0), (100, 0, 1), (1_000, 900, 1)]
+)
+def test_bank_check_warns_near_a_cap(monkeypatch, free_holds, queued, warnings):
+    room = WaitingRoom(free_holds, Counter(USD=queued))
+    monkeypatch.setattr(checks, "load_fraud", Mock())
+    monkeypatch.setattr(checks, "query_books", lambda *_: room)
+    results = checks.BankChecks.check_capacity(Mock(_gateway=Mock(account="00")))
+    assert [finding.subject for _, finding in results] == ["capacity"] * warnings

@@ -1,18 +1,32 @@
 """From level 10, the fraud service blocks and freezes whatever fills an account's places."""
 
+from functools import partial
+
 import pytest
 
+from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.contracts import blocked_amounts
+from tallystick.deploy.compliance.checks import _BankChecks
 from tallystick.network.wire import bounds
+from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.compliance.cases.customer_freezes import read_freezes
 from tallystick.services.compliance.cases.freezes import freeze_reference, read_credit_freezes
 from tallystick.services.compliance.restrictions import find_active_restrictions
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.screening.enforcement import VALID_MS
+from tallystick.services.iso.payment import waiting_room
 from tests.books.ledgers import ALDER
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
+from tests.unit.services.books.web.outgoing_hits import (
+    build_refund_gate,
+    fund,
+    lift_block,
+    pass_deadline,
+    prepare_payment,
+    submit_hit,
+)
 
 ALL_PLACES = [number.to_bytes(32) for number in range(1, bounds.RESTRICTIONS_MAX + 1)]
 FORGOTTEN = "Ansgar Tolvemir"
@@ -99,10 +113,61 @@ def test_obstructed_freeze_uses_the_plain_reference(gateway, name, is_full):
     bank.decide(name, "confirm_hit")
     bank.enforce()
     assert "accounts are frozen" in bank.sign_in().open(case).text
-    if is_full:
-        bank.decide(name, "clear_hit")
-        bank.enforce()
-        assert "Still restricted" in bank.sign_in().open(case).text
+    bank.decide(name, "clear_hit")
+    bank.enforce()
+    assert "Still restricted" in bank.sign_in().open(case).text
+
+
+def test_reviewer_cannot_hide_an_obstructed_block_on_a_customers_account(gateway):
+    def block(asset, amount_minor):
+        fields = {"reference": digest, "asset": asset, "amount_minor": amount_minor}
+        order = gateway.bank.reviewer, customer, RestrictionFlag.BLOCK_AMOUNT
+        gateway.scenario.seal("blocked", gateway.scenario.make_restriction(*order, **fields))
+
+    def list_warnings():
+        gateway.work(rounds=2)
+        checks = _BankChecks(None, "", ALDER, "alder", books := gateway.harness.books)
+        findings = gateway.run(books.run_query(lambda snapshot: [*checks.check_waiting(snapshot)]))
+        return [finding.subject for finding in findings]
+
+    name, customer = "Fenna Quorrindale", gateway.bank.customer()
+    gateway.bank.import_name(name)
+    incoming = gateway.announce(name, customer)
+    digest = gateway.scenario.digest(incoming.raw)
+    block("USD", 1)
+    gateway.scenario.seal("received", incoming.raw)
+    assert "refusals" in list_warnings()
+    block("EUR", AMOUNT_MINOR)
+    assert "refusals" in list_warnings()
+    block("USD", AMOUNT_MINOR)
+    assert "refusals" not in list_warnings()
+
+
+@pytest.mark.parametrize(
+    ("name", "is_funded"), [("Gorm Halvesund", True), ("Ilka Trebonast", False)]
+)
+def test_attester_cannot_refund_a_confirmed_hit_by_lifting_its_own_cent(gateway, name, is_funded):
+    fund(gateway, AMOUNT_MINOR + 1)
+    amount_minor = AMOUNT_MINOR if is_funded else 100 * AMOUNT_MINOR
+    raw = submit_hit(gateway, name, amount_minor, "!declined", options=0)
+    gateway.bank.decide(name, "confirm_hit")
+    gateway.ledger.now_ms = max(gateway.ledger.now_ms, unix_ms())  # the decision's clock
+    pass_deadline(gateway)
+    scenario, flag = gateway.scenario, int(RestrictionFlag.BLOCK_AMOUNT)
+    digest, id_ = scenario.digest(raw), decode_canonical(raw).id
+    reference = bytes(24) + digest[-8:] if is_funded else digest
+    order = partial(
+        scenario.make_restriction, scenario.attester, gateway.account, reference=reference
+    )
+    scenario.seal("blocked lifted", order(flag, asset="USD", amount_minor=1), order(0, lift=flag))
+    gateway.harness.index_new_blocks()
+    gate = build_refund_gate(gateway)
+    assert gateway.run(gate._read_findings([id_], ()))[id_].has_confirmed_hit
+
+    if not is_funded:
+        block_cents(gateway, gateway.account, [digest])
+    lift_block(gateway, digest)
+    assert not gateway.run(gate._read_findings([id_], ()))[id_].has_confirmed_hit
 
 
 def test_reading_freezes_or_one_block_visits_no_other_block(gateway):
@@ -121,3 +186,16 @@ def test_reading_freezes_or_one_block_visits_no_other_block(gateway):
     block_cents(gateway, gateway.account, [number.to_bytes(32) for number in range(100, 160)])
     gateway.harness.index_new_blocks()
     assert gateway.run(gateway.harness.books.run_query(count_steps)) < before + 60
+
+
+def test_blocked_money_funds_no_payment_near_the_queues_cap(gateway, monkeypatch):
+    def read_funds_minor():
+        gateway.harness.index_new_blocks()
+        query = waiting_room.read_waiting_room, ALDER, gateway.account.account
+        return gateway.run(gateway.harness.books.run_query(*query)).balances_minor["USD"]
+
+    monkeypatch.setattr(waiting_room, "RESERVE", bounds.QUEUE_PAYMENTS_MAX)
+    gateway.scenario.seal("queued", prepare_payment(gateway, "Henrike Aldous", 60_00))
+    before_minor = read_funds_minor()
+    block_cents(gateway, gateway.account, [(200).to_bytes(32)])
+    assert read_funds_minor() == before_minor - 1
