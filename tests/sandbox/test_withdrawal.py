@@ -7,6 +7,8 @@ from pathlib import Path
 from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.deploy.sandbox.funding import open_rtgs
 from tallystick.hub.samples import CREDITOR, DEBTOR, build_sample
+from tallystick.wallet.transport.network_file import load_genesis
+from tallystick.wallet.verification.reserve_files import read_reserve_reports
 from tests.sandbox.sandbox_process import run_cli
 
 
@@ -25,3 +27,6 @@ def test_bank_is_funded_withdraws_with_a_pacs009_and_verifies_the_statement(sand
     genesis = sandbox.own.folder / "genesis.json"
     totals = json.loads(run_cli("reserve", "verify", path, "--genesis", genesis, "--json"))
     assert totals["supply_minor"] == totals["closing_minor"] == 700_00
+    exchange = sandbox.folder / "exchange"
+    reports = wait_until(lambda: read_reserve_reports(exchange, load_genesis(genesis)))
+    assert reports["CHF"].withdrawal_bic == "BANKFRPPRSV"
