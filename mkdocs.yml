@@ -97,6 +97,8 @@ nav:
       - operations/high-availability.md
       - operations/monitoring.md
       - operations/backup-and-recovery.md
+      - operations/ledger-maintenance.md
+      - operations/gateway-recovery.md
       - operations/capacity.md
       - operations/screening.md
       - operations/run-a-node.md

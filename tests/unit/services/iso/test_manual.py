@@ -16,7 +16,8 @@ from tallystick.services.iso.config import IsoConfig, load_config
 DOCS = Path(__file__).parents[4] / "docs"
 COMPATIBILITY = (DOCS / "reference/compatibility.md").read_text()
 SETUP = COMPATIBILITY.partition("### Run a gateway without bank.toml")[2].partition("\n##")[0]
-PAGE = SETUP + (DOCS / "guides/iso20022-gateway.md").read_text()
+GUIDES = ("guides/iso20022-gateway.md", "operations/gateway-recovery.md")
+PAGE = SETUP + "".join((DOCS / guide).read_text() for guide in GUIDES)
 REFERENCE = (DOCS / "reference/iso20022.md").read_text()
 
 
