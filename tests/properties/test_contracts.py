@@ -8,12 +8,14 @@ obviously correct.
 from dataclasses import dataclass, field
 from itertools import pairwise
 
-from hypothesis import given, settings
+import pytest
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from tallystick.contracts import Account, check_block, execute_block
 from tallystick.contracts.aml.rolling_window import BUCKETS, Window
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.contracts.state import ASSET, asset_key
 from tallystick.network.proofs.receipts import Outcome
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
@@ -51,6 +53,9 @@ class Intent:
     settle_by_offset_ms: int | None
 
 
+FUNDED = Intent(0, 1, 100, "USD", signer=None, repeats_id=False, settle_by_offset_ms=None)
+UNFUNDED = Intent(1, 0, 101, "USD", signer=None, repeats_id=False, settle_by_offset_ms=None)
+FORGED = Intent(0, 1, 100, "USD", signer="bob", repeats_id=False, settle_by_offset_ms=None)
 INTENTS = st.builds(
     Intent,
     debtor=st.integers(0, 3),
@@ -149,12 +154,16 @@ def build_payment(
     return (replace(payment, id=last_id) if intent.repeats_id else payment), signer
 
 
+@pytest.mark.parametrize("level", [1, NEWEST])
 @settings(max_examples=120, deadline=None)
-@given(BLOCKS)
+@given(blocks=BLOCKS)
+@example(blocks=[(0, [FUNDED, UNFUNDED, FORGED])])
 def test_contracts_agree_with_reference_model(
-    blocks: list[tuple[int, list[Intent]]],
+    level: int, blocks: list[tuple[int, list[Intent]]]
 ) -> None:
     ledger, model, account_ids = build_ledger_and_model()
+    for next_level in range(2, level + 1):
+        ledger.upgrade_to(next_level)
     last_id = fake_hash("first")
     for elapsed_ms, intents in blocks:
         ledger.time_ms += elapsed_ms
@@ -176,7 +185,8 @@ def test_contracts_agree_with_reference_model(
         outcomes = ledger.execute(*payments)
         assert [rejection_reason(outcome) for outcome in outcomes] == expected
         _assert_matches_model(ledger, model, account_ids)
-        _assert_findings_consistent(outcomes)
+        if level == 1:  # later outcomes have only a commitment to their findings
+            _assert_findings_consistent(outcomes)
 
 
 def _assert_matches_model(ledger: FakeLedger, model: Model, account_ids: list[bytes]) -> None:

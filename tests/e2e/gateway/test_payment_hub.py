@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from msgspec import msgpack
 from typer.testing import CliRunner
 
 from localnet.gateway import LocalGateway
@@ -20,7 +21,7 @@ from localnet.waiting import wait_until
 from tallystick.__main__ import app
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
-from tallystick.network.proofs.receipts import RECEIPT
+from tallystick.network.proofs.block_range import BlockRange, BlockRangeResponse
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.transactions import Transfer
 from tallystick.services.iso.config import load_config
@@ -74,18 +75,32 @@ def uetr() -> str:
     return str(uuid.uuid4())
 
 
+def fetch_ledger(net: RunningNetwork, last_height: int) -> bytes:
+    """Return every block up to at least `last_height`, with its transactions and findings."""
+    ledger, height = b"", 0
+    while height < last_height:
+        path = f"/v1/blocks?from={height + 1}&wait_ms=20000"
+        status, body = LocalNetwork(net.folder).get("bank-a", path)
+        assert status == 200, body
+        response = msgpack.decode(body, type=BlockRangeResponse)
+        height += len(msgpack.decode(response.run, type=BlockRange).blocks)
+        ledger += body
+    return ledger
+
+
 async def test_customer_names_and_ibans_do_not_reach_the_ledger(net, gateway_dir, uetr):
-    message = build_message(uetr)
+    """A settled payment and a rejected one also leave markers, so the test reads every block."""
+    message, rejected_uetr = build_message(uetr), str(uuid.uuid4())
+    unroutable = build_message(rejected_uetr).replace("BANKFRPP", "NEWBFRPP")
     details = re.findall("<(?:Nm|IBAN)>([^<&]+)", message)
     assert len(details) >= 4
     async with run_gateway(gateway_dir) as gateway, net.wallet("bank-a") as bank:
-        assert await gateway.answers(message) == ["ACSC"]
-        outcome = await bank.used_ids.outcome_ever(
-            bank.account, derive_payment_id("pacs.008", uetr)
-        )
-    assert net.account("bank-b") in outcome.receipt.transaction
-    ledger_record = RECEIPT.encode(outcome.receipt)
-    assert [detail for detail in details if detail.encode() in ledger_record] == []
+        assert await gateway.answers(message, unroutable) == ["ACSC", "RJCT RC04"]
+        height = (await bank.balance(confirmed=True)).height
+    ledger = await asyncio.to_thread(fetch_ledger, net, height)
+    assert derive_payment_id("pacs.008", uetr) in ledger
+    assert derive_payment_id("pacs.008", rejected_uetr) in ledger
+    assert [detail for detail in details if detail.encode().lower() in ledger.lower()] == []
 
 
 async def test_restored_store_repeats_response_without_paying_twice(

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from tallystick.contracts import id_reservation_ms
 from tallystick.contracts.aml.rule_outcome import REJECT, REPORT
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.contracts.state import ASSET, asset_key
 from tallystick.network.proofs.pending_records import pending_key
 from tallystick.network.wire import bounds
@@ -41,7 +42,7 @@ def assert_retries_are_refused(s: Scenario, original: Instruction) -> None:
 
 @pytest.mark.parametrize("days", [0, 3, 29])
 @pytest.mark.parametrize("waits", [AUTHORIZED, COMMITTED, HELD])
-@pytest.mark.parametrize("level", [5, 9])
+@pytest.mark.parametrize("level", [5, 9, NEWEST])
 def test_retry_at_any_step_pays_once(level: int, waits: str, days: int) -> None:
     s = Scenario(level)
     s.pending_ms = 30 * DAY_MS
@@ -67,6 +68,16 @@ def test_retry_at_any_step_pays_once(level: int, waits: str, days: int) -> None:
     assert_retries_are_refused(s, original)
     assert s.run(complete()) in ([repeat_code], ["NOT_PENDING"])
     assert (s.balance(s.bob), s.reserved(s.alice)) == (FUNDS_MINOR + 100, 0)
+
+
+def test_retry_of_a_settled_transfer_pays_nothing() -> None:
+    s = Scenario(NEWEST)
+    paid_ms = s.now_ms
+    s.expect(original := s.transfer(s.alice, s.bob, 100))
+    for elapsed_ms in (HOUR_MS, id_reservation_ms(s.builder.ledger.genesis.parameters) - HOUR_MS):
+        s.skip_to(paid_ms + elapsed_ms)
+        s.expect((s.transfer(s.alice, s.bob, 100, id=original.id), "ID_TAKEN"))
+    assert s.balance(s.bob) == FUNDS_MINOR + 100
 
 
 def test_settled_deal_cannot_match_again_before_deadline() -> None:

@@ -10,6 +10,7 @@ from sqlalchemy import select
 
 from tallystick import LocalSigner
 from tallystick.common.errors import OperationalError
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.deploy.bank.signing_setup import update_log
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode_canonical
@@ -182,8 +183,9 @@ def test_second_request_for_a_failed_payments_screening_keeps_its_result(gateway
     assert gateway.run(gate.withhold(payments, {1: rejection})) == {1: rejection}
 
 
-def test_expired_hold_is_refunded_only_if_it_is_validly_cleared_and_not_seized(tmp_path):
-    with open_receiving_bank(tmp_path) as gateway:
+@pytest.mark.parametrize("level", [8, NEWEST])
+def test_expired_hold_is_refunded_only_if_it_is_validly_cleared_and_not_seized(tmp_path, level):
+    with open_receiving_bank(tmp_path, level=level) as gateway:
         name, write = "Halvard Isenkrau", gateway.database.write
         fund(gateway, 2 * AMOUNT_MINOR)
         payments = [submit_hit(gateway, name, AMOUNT_MINOR)]
