@@ -13,6 +13,7 @@ from typing import Any, Final, Literal
 from sqlalchemy import ColumnElement, Row, select
 
 from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
+from tallystick.network.proofs.governance_records import ISSUER
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, OUTCOME, Status
 from tallystick.network.proofs.uetr_ids import derive_return_ids
 from tallystick.network.wire.reason_codes import RejectReason
@@ -30,7 +31,10 @@ from tallystick.services.database.blocks.block_ranges import load_stored_range
 from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.markers import marker_condition
 from tallystick.services.database.queries.account_history import read_balances
-from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.database.queries.bank_accounts import (
+    get_role_holders,
+    list_pooled_accounts,
+)
 from tallystick.services.database.queries.protocol_upgrades import read_level
 from tallystick.services.database.queries.rejection_advice import describe_reason_code
 from tallystick.services.database.queries.restriction_lookup import (
@@ -81,6 +85,8 @@ class Enforcement:
     """Whether the gateway can write a pacs.004 that identifies this payment."""
     needs_permission: bool = True
     """Whether the ledger decides which payments the attester blocks, as it does below level 10."""
+    is_withdrawal: bool = False
+    """Whether it was paid to the issuer's account, and so may have been paid out in an RTGS."""
 
     @property
     def free_minor(self) -> int:
@@ -122,6 +128,8 @@ class Enforcement:
         states = set(self.hits.values())
         if "open" in states or "confirmed" not in states:
             return "Confirm the hit first. A payment is not returned while a hit is undecided."
+        if self.is_withdrawal:
+            return "A payment to the issuer's account is not returned: it may have been paid out."
         if not self.is_returnable or not derive_return_ids(self.payment.payment):
             return "Only a pacs.008 or pacs.009 with a message or a unique UETR can be returned."
         if self.outcome != "unordered":
@@ -235,6 +243,11 @@ def _read_traces(
     is_returnable = has_message = connection.scalar(request_query) is not None
     if derive_hit_id(NO_MESSAGE, payment.digest) in hits:
         is_returnable = has_unique_uetr(snapshot, payment)
+    is_withdrawal = (
+        payment.is_incoming
+        and payment.account not in pooled_accounts
+        and payment.account == get_role_holders(snapshot, payment.bank).get(ISSUER)
+    )
     return Enforcement(
         payment=payment,
         hits=hits,
@@ -248,6 +261,7 @@ def _read_traces(
         seized_minor=seized_minor,
         read_free_minor=partial(read_free, payment.bank, payment.account, payment.asset),
         needs_permission=needs_permission,
+        is_withdrawal=is_withdrawal,
     )
 
 

@@ -9,6 +9,8 @@ from sqlalchemy import delete
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.transactions import NewRole
 from tallystick.services.books.backup.screening_state import (
     merge_screening_state,
     read_lists_and_hits,
@@ -286,6 +288,19 @@ def test_seizure_that_overtakes_a_return_stops_it(gateway):
     gateway.work()
     assert not gateway.is_delivered(incoming)
     assert "was seized" in gateway.read_payment(name)["outstanding"]
+
+
+def test_withdrawal_is_not_returned_even_after_a_seizure(gateway):
+    name, issuer = "Quillon Vardesh", gateway.ledger.open(ALDER)
+    role = NewRole("issuer", issuer.account, 0, ZERO)
+    gateway.scenario.seal("role", gateway.scenario.make_policy_change(ALDER, roles=(role,)))
+    incoming = hold_back(gateway, name, issuer)
+    gateway.bank.decide(name, "confirm_hit")
+    seize(gateway, issuer, incoming.raw)
+    gateway.work(1)
+    assert "may have been paid out" in gateway.decide_payment(name, "return_payment").text
+    gateway.work()
+    assert gateway.read_return(incoming) is None
 
 
 def test_credit_to_a_customers_account_is_returned_only_after_its_seizure(gateway):
