@@ -154,6 +154,7 @@ def _build_gateway_settings(
         "instant": settings.instant or None,
         "fund_customer_returns": settings.fund_customer_returns or None,
         "safe_refunds": settings.safe_refunds or None,
+        "withdrawal_bic": settings.reserve.withdrawal_bic if settings.reserve else None,
         "structured_addresses": settings.structured_addresses or None,
         "schedule_orders": settings.schedule_orders or None,
         **_build_directory_settings(context),

@@ -169,6 +169,8 @@ class IsoConfig:
     """Whether the bank pays its hub's return of a payment to a customer's ledger account, although
     the customer keeps that money. Without `safe_refunds`, it always does.
     """
+    withdrawal_bic: str = ""
+    """An issuer's withdrawal BIC. A pacs.009 for it must not pay the bank's own accounts."""
     directory: bool = False
     """Whether the gateway applies the participant directory that the governor signs."""
     exchange: Path = Path("../exchange")

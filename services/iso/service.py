@@ -279,6 +279,7 @@ def _apply_incoming_settings(
     if interbank is not None:
         interbank.delivery.own_accounts = own_accounts
         interbank.receiver.requires_structured_addresses = config.structured_addresses
+        interbank.receiver.set_withdrawal_bic(config.withdrawal_bic)
 
 
 async def _start_message_search(

@@ -64,6 +64,28 @@ def find_account_mismatches(
     return rejections
 
 
+def find_misrouted_withdrawals(
+    snapshot: ReadSnapshot,
+    own_bank: int,
+    withdrawal_bic: str,
+    payments: Iterable[tuple[AnnouncedPayment, Message]],
+) -> dict[bytes, RejectedMessage]:
+    """Return a rejection for each withdrawal that pays the root or settlement account.
+
+    A sender without a route for the withdrawal BIC pays its head office, where nothing is paid out.
+    """
+    text = f"a withdrawal needs {withdrawal_bic} as InstdAgt, and a route to the issuer's account"
+    own_accounts, rejections = list_pooled_accounts(snapshot, own_bank), {}
+    for announced, message in payments:
+        transfer = message.content
+        if isinstance(transfer, BankTransfer) and announced.payee in own_accounts:
+            agents = transfer.instructed, transfer.creditor_agent, transfer.creditor
+            if any(agent and agent.bic == withdrawal_bic for agent in agents):
+                id_ = bytes(announced.payment)
+                rejections[id_] = build_rejection(id_, "AC03", text)
+    return rejections
+
+
 def find_foreign_instructions(
     snapshot: ReadSnapshot,
     senders: Mapping[bytes, int],

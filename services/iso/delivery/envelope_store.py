@@ -32,6 +32,7 @@ from tallystick.services.iso.delivery.account_check import (
     Directory,
     find_account_mismatches,
     find_foreign_instructions,
+    find_misrouted_withdrawals,
 )
 from tallystick.services.iso.delivery.first_copy import describe_conflict, is_same_message
 from tallystick.services.iso.delivery.history_check import (
@@ -134,6 +135,7 @@ class EnvelopeStore:
     offers: ReceivedOffers
     clock_ms: Callable[[], int]
     own_agent: Agent | None
+    withdrawal_bic: str = ""
 
     async def add_envelopes(self, envelopes: Sequence[OpenedEnvelope]) -> list[Replies]:
         """Check envelopes in one snapshot, store them in one commit, and return their replies."""
@@ -209,6 +211,8 @@ class EnvelopeStore:
             rejections |= find_foreign_instructions(
                 snapshot, senders, self.own_agent, foreign, self.directory
             )
+        if self.withdrawal_bic:
+            rejections |= find_misrouted_withdrawals(snapshot, bank, self.withdrawal_bic, payments)
         rejections |= find_account_mismatches(snapshot, senders, bank, payments, self.directory)
         for envelope in envelopes:
             sender, payments = envelope.sender.bank, envelope.payments

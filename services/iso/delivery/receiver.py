@@ -120,6 +120,10 @@ class EnvelopeReceiver:
         self._responses: dict[bytes, asyncio.Future[bytes]] = {}
         """The response to each envelope in progress, which is cancelled if that fails."""
 
+    def set_withdrawal_bic(self, bic: str) -> None:
+        """Reject the withdrawals to this BIC that the reserve service would never see."""
+        self._store.withdrawal_bic = bic
+
     async def handle(self, request: web.Request) -> web.Response:
         """Handle an HTTP request that carries encrypted messages from another bank's gateway, and
         respond with an acknowledgement or rejection for each.

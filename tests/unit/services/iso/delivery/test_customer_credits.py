@@ -1,5 +1,6 @@
 """Payments to customers' own ledger accounts, and returns whose originals were lost."""
 
+import re
 from types import SimpleNamespace
 
 import pytest
@@ -10,7 +11,7 @@ from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.screening.returned_parties import read_originals
 from tallystick.services.iso.store.own_accounts import OwnAccounts
 from tests.books.ledgers import ALDER, BIRCH, CEDAR
-from tests.unit.network.iso20022.samples import IBAN, UETR
+from tests.unit.network.iso20022.samples import IBAN, UETR, parse_single_message, sample_document
 from tests.unit.services.iso.delivery.gateways import (
     make_outbound_payment,
     open_gateways,
@@ -52,6 +53,22 @@ async def test_credit_to_a_customer_has_its_own_kind_and_no_return(
         ):
             routes = await router.resolve_routes(returns)
             assert [route.obstacle and route.obstacle.reason for route in routes] == reasons
+
+
+async def test_withdrawal_that_would_pay_the_head_office_is_rejected(fake_ledger, tmp_path):
+    payer, root = map(fake_ledger.get_root_holder, (ALDER, BIRCH))
+    cases = [("RSV", root, "AC03"), ("RSV", fake_ledger.open(BIRCH), None), ("500", root, None)]
+    cover = sample_document("pacs.009.001.08")
+    plain = re.sub("<UndrlygCstmrCdtTrf>.*</UndrlygCstmrCdtTrf>", "", cover, flags=re.DOTALL)
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        birch.receiver.set_withdrawal_bic("BANKFRPPRSV")
+        for (branch, payee, code), uetr in zip(cases, make_uetrs(3), strict=True):
+            text = plain.replace(UETR, uetr).replace("BANKFRPPXXX", f"BANKFRPP{branch}")
+            message = parse_single_message(text)
+            id_ = derive_payment_id("pacs.009", uetr)
+            payment = make_outbound_payment(fake_ledger, payer, payee, payment=id_, message=message)
+            (result,) = await alder.sender.hand_over(BIRCH, [payment])
+            assert getattr(result, "code", None) == code, result
 
 
 async def test_return_is_screened_with_the_resent_original_that_was_paid(fake_ledger, tmp_path):
