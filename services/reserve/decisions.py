@@ -28,6 +28,14 @@ class Redemption(Enum):
     FOR_REFUND = auto()
 
 
+class Hold(Enum):
+    """What a restriction with a withdrawal's digest has done to its money. The names are stored."""
+
+    NONE = auto()
+    BLOCKED = auto()
+    SEIZED = auto()
+
+
 class Step(Enum):
     """What the service does next."""
 
@@ -40,6 +48,8 @@ class Step(Enum):
     REDEEM_FOR_REFUND = auto()
     SEND_PAYOUT = auto()
     MARK_PAID = auto()
+    MARK_SEIZED = auto()
+    """Use up a redemption's id with a marker, so that the withdrawal is never paid or refunded."""
     REFUND = auto()
 
 
@@ -63,7 +73,7 @@ class WithdrawalFacts(NamedTuple):
     amount_minor: int
     redemption: Redemption
     ending: Use
-    """SETTLED after a refund, and MARKED after a payout."""
+    """SETTLED after a refund, and MARKED after a payout or a seizure."""
     holds_nonce: bool
     """Whether this process made the redemption, and has not yet tried to send its payout."""
     is_registered: bool
@@ -76,6 +86,7 @@ class WithdrawalFacts(NamedTuple):
     """Whether every entry up to the payout's settlement date is known."""
     is_resolved: bool = False
     """Whether an operator asks to refund it."""
+    hold: Hold = Hold.NONE
 
     @property
     def is_unpaid(self) -> bool:
@@ -142,6 +153,8 @@ def decide_withdrawal(facts: WithdrawalFacts, *, is_stopped: bool) -> Step:
         return Step.WAIT
     if facts.redemption is Redemption.FOR_REFUND:
         return Step.REFUND
+    if facts.hold is not Hold.NONE:  # the ledger would redeem another withdrawal's money for it
+        return Step.MARK_SEIZED if facts.hold is Hold.SEIZED else Step.WAIT
     if facts.is_resolved or not facts.is_registered:
         return Step.REDEEM_FOR_REFUND
     return Step.REDEEM_FOR_PAYOUT if facts.is_rtgs_open else Step.WAIT

@@ -25,6 +25,7 @@ from tallystick.network.wire.transactions import (
     Issue,
     Payment,
     Redeem,
+    Seize,
     Transaction,
     Transfer,
 )
@@ -73,12 +74,23 @@ class Withdrawal(NamedTuple):
     block_index: int
     payer: AccountId
     amount_minor: int
+    digest: bytes
+    """The payment's digest, which is the reference of a block or a seizure of its amount."""
     redemption_note: bytes = b""
     """The `payload_root` of its `Redeem`, once that is known to have settled."""
 
     @property
     def position(self) -> str:
         return f"{self.height}-{self.block_index}"
+
+
+class HistoryPage(NamedTuple):
+    """A part of the history of the issuer's account."""
+
+    withdrawals: list[Withdrawal]
+    seized_references: list[bytes]
+    cursor: str
+    """The position at which the page ends."""
 
 
 class Supply(NamedTuple):
@@ -191,8 +203,17 @@ class ReserveLedger:
             return None
         return await fetch_settlement_account(wallet.endpoints, wallet.checker, bank.id, TIMEOUT_S)
 
-    async def fetch_withdrawals(self, after: str) -> tuple[list[Withdrawal], str]:
-        """Return the withdrawals on the next page of the account's history, and where it ends.
+    async def fetch_blocked_references(self) -> list[bytes]:
+        """Return the references of the account's restrictions.
+
+        A seizure also ends a block, so this waits until the history has every earlier seizure.
+        """
+        controls = await self._wallet.controls(self.account)
+        await self._wallet.books.catch_up(self.account, controls.height)
+        return [restriction.reference for restriction in controls.restrictions]
+
+    async def fetch_history_page(self, after: str) -> HistoryPage:
+        """Return the next withdrawals and seizures.
 
         The books service only locates them. Every value comes from a verified receipt.
         """
@@ -205,6 +226,7 @@ class ReserveLedger:
             receipts=True,
         )
         withdrawals, start = {}, parse_position(after)
+        seized_references: list[bytes] = []
         for entry in entries:
             if entry.receipt is None:
                 raise OperationalError(f"cannot verify the payment at {entry.place}; upgrade")
@@ -213,8 +235,12 @@ class ReserveLedger:
                 raise OperationalError(f"the books service returned the old payment {entry.place}")
             if entry.received and withdrawal.amount_minor:
                 withdrawals[withdrawal.position] = withdrawal
+            transaction = decode(entry.receipt.transaction)
+            is_debit = entry.status == "settled" and entry.side == "payer"
+            if isinstance(transaction, Seize) and is_debit:
+                seized_references.append(transaction.reference)
             after = withdrawal.position
-        return list(withdrawals.values()), after
+        return HistoryPage(list(withdrawals.values()), seized_references, after)
 
     def _read_withdrawal(self, receipt: Receipt) -> Withdrawal:
         """Return what a transaction's sender paid in. Seized or issued money counts as nothing."""
@@ -226,7 +252,9 @@ class ReserveLedger:
             amount_minor = sum(
                 leg.amount_minor for leg in legs if (leg.payer, leg.payee, leg.asset) == route
             )
-        return Withdrawal(outcome.height, outcome.index, transaction.account, amount_minor)
+        return Withdrawal(
+            outcome.height, outcome.index, transaction.account, amount_minor, outcome.digest
+        )
 
 
 def _derive_id(key: bytes, attempt: int) -> PaymentId:

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from tallystick.services.reserve.decisions import Redemption, Step, Use, decide_withdrawal
+from tallystick.services.reserve.decisions import Hold, Redemption, Step, Use, decide_withdrawal
 from tallystick.services.reserve.step_keys import parse_redemption_note
 from tallystick.services.reserve.survey import OpenEntry, OpenWithdrawal, Survey
 
@@ -30,6 +30,9 @@ def iter_open_items(survey: Survey) -> Iterator[OpenItem]:
             is_scheduled = facts.is_registered and not facts.is_rtgs_open
             state = "waits for the RTGS to open" if is_scheduled else _describe_withdrawal(item)
             yield OpenItem("withdrawal", position, facts.amount_minor, state, is_scheduled)
+    if survey.waiting_minor:
+        state = "is owed in further refunds that the ledger has rejected, and will be retried"
+        yield OpenItem("balance", "refunds", survey.waiting_minor, state)
     if survey.stray_minor > 0:
         state = "is in the issuer's account, but belongs to no known withdrawal"
         yield OpenItem("balance", "issuer", survey.stray_minor, state)
@@ -48,6 +51,8 @@ def _describe_entry(item: OpenEntry) -> str:
 
 
 def _describe_withdrawal(item: OpenWithdrawal) -> str:
+    if item.facts.hold is not Hold.NONE:
+        return "is blocked in the issuer's account"
     if item.rejection:
         return f"was rejected by the ledger ({item.rejection}), and will be retried"
     redemption, day, _ = parse_redemption_note(item.withdrawal.redemption_note)

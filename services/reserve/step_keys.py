@@ -12,6 +12,7 @@ from tallystick.services.reserve.decisions import Redemption
 
 PAID_NOTE: Final = b"paid-out"
 DISMISSAL_NOTE: Final = b"dismissed"
+SEIZURE_NOTE: Final = b"seized"
 REFUND_REDEMPTION_NOTE: Final = b"to-refund".ljust(32, b"\0")
 
 _PAYOUT_PREFIX: Final = b"pay:"

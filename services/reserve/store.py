@@ -4,7 +4,7 @@ It is a cache, which the ledger and the RTGS's messages can rebuild. Several pro
 """
 
 import sqlite3
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from datetime import date, timedelta
 from typing import Final, NamedTuple
@@ -13,7 +13,8 @@ from msgspec import msgpack
 
 from tallystick.common.errors import OperationalError
 from tallystick.services.reserve.config import ReserveConfig
-from tallystick.services.reserve.ledger import Withdrawal
+from tallystick.services.reserve.decisions import Hold
+from tallystick.services.reserve.ledger import HistoryPage, Withdrawal
 from tallystick.services.reserve.rtgs_messages import Entry, PayoutResponse, StatementPage
 from tallystick.wallet.history.cursors import Cursor
 
@@ -21,6 +22,8 @@ FILE_NAME: Final = "reserve.sqlite"
 RETENTION: Final = timedelta(days=400)
 """How long finished entries and responses are kept, so that an altered copy is noticed."""
 LOCK_TIMEOUT_S: Final = 30.0
+POSTPONED_PER_PASS_MAX: Final = 10
+"""How many rejected refunds a pass examines. They take turns, because a payer can cause many."""
 
 _FORMAT: Final = 1
 _SCHEMA: Final = """
@@ -42,7 +45,11 @@ CREATE TABLE IF NOT EXISTS pages (
 CREATE TABLE IF NOT EXISTS responses (
     payout_id TEXT, code TEXT, day TEXT NOT NULL, PRIMARY KEY (payout_id, code)
 );
-CREATE TABLE IF NOT EXISTS withdrawals (position TEXT PRIMARY KEY, content BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS withdrawals (
+    position TEXT PRIMARY KEY, content BLOB NOT NULL, digest BLOB NOT NULL,
+    amount_minor INTEGER NOT NULL, hold TEXT NOT NULL, turn INTEGER NOT NULL
+);
+CREATE INDEX IF NOT EXISTS turns ON withdrawals (turn);
 COMMIT;
 """
 
@@ -159,16 +166,57 @@ class ReserveStore:
         """Return the ledger position up to which all withdrawals have been found."""
         return str(self._execute("SELECT cursor FROM state").fetchone()[0])
 
-    def add_withdrawals(self, withdrawals: Iterable[Withdrawal], after: str, cursor: str) -> None:
-        """Store the withdrawals between two positions, unless another process already has."""
-        if self._execute("UPDATE state SET cursor = ? WHERE cursor = ?", cursor, after).rowcount:
-            for withdrawal in withdrawals:
-                values = withdrawal.position, msgpack.encode(withdrawal)
-                self._execute("INSERT OR IGNORE INTO withdrawals VALUES (?, ?)", *values)
+    def add_history_page(self, page: HistoryPage, after: str) -> None:
+        """Store the page that follows a position, unless another process already has."""
+        update = "UPDATE state SET cursor = ? WHERE cursor = ?"
+        if not self._execute(update, page.cursor, after).rowcount:
+            return
+        for withdrawal in page.withdrawals:
+            self._execute(
+                "INSERT OR IGNORE INTO withdrawals VALUES (?, ?, ?, ?, 'NONE', 0)",
+                withdrawal.position,
+                msgpack.encode(withdrawal),
+                withdrawal.digest,
+                withdrawal.amount_minor,
+            )
+        for reference in page.seized_references:
+            self._save_hold(reference, Hold.SEIZED)
 
-    def list_withdrawals(self) -> list[Withdrawal]:
-        rows = self._execute("SELECT content FROM withdrawals ORDER BY rowid")
-        return [msgpack.decode(content, type=Withdrawal) for (content,) in rows]
+    def update_blocks(self, references: Collection[bytes], *, knows_seizures: bool) -> None:
+        """Record the blocks in force. Another one ends only if no seizure can have ended it."""
+        for withdrawal, hold in self.read_due_withdrawals().items():
+            is_blocked = withdrawal.digest in references
+            if hold is Hold.NONE and is_blocked:
+                self._save_hold(withdrawal.digest, Hold.BLOCKED)
+            elif hold is Hold.BLOCKED and not is_blocked and knows_seizures:
+                self._save_hold(withdrawal.digest, Hold.NONE)
+
+    def count_active_withdrawals(self) -> int:
+        """Count the unfinished withdrawals, without the postponed refunds."""
+        return int(self._execute("SELECT count(*) FROM withdrawals WHERE turn = 0").fetchone()[0])
+
+    def read_due_withdrawals(self) -> dict[Withdrawal, Hold]:
+        """Return the active withdrawals, and then the postponed refunds whose turn it is."""
+        query = "SELECT content, hold FROM withdrawals ORDER BY turn, rowid LIMIT ?"
+        rows = self._execute(query, self.count_active_withdrawals() + POSTPONED_PER_PASS_MAX)
+        return {msgpack.decode(content, type=Withdrawal): Hold[hold] for content, hold in rows}
+
+    def sum_waiting_refunds(self) -> int:
+        """Return the total, in minor units, of the postponed refunds that are not due."""
+        query = (
+            "SELECT sum(amount_minor) FROM "
+            "(SELECT amount_minor FROM withdrawals WHERE turn > 0 ORDER BY turn LIMIT -1 OFFSET ?)"
+        )
+        return int(self._execute(query, POSTPONED_PER_PASS_MAX).fetchone()[0] or 0)
+
+    def postpone_refunds(self, withdrawals: Iterable[Withdrawal]) -> None:
+        """Give these redeemed withdrawals the last turns."""
+        for withdrawal in withdrawals:
+            self._execute(
+                "UPDATE withdrawals SET turn = (SELECT max(turn) + 1 FROM withdrawals) "
+                "WHERE position = ?",
+                withdrawal.position,
+            )
 
     def update_withdrawal(self, withdrawal: Withdrawal) -> None:
         values = msgpack.encode(withdrawal), withdrawal.position
@@ -176,6 +224,9 @@ class ReserveStore:
 
     def finish_withdrawal(self, withdrawal: Withdrawal) -> None:
         self._execute("DELETE FROM withdrawals WHERE position = ?", withdrawal.position)
+
+    def _save_hold(self, digest: bytes, hold: Hold) -> None:
+        self._execute("UPDATE withdrawals SET hold = ? WHERE digest = ?", hold.name, digest)
 
     def _select_entries(self, condition: str, *values: str) -> list[Entry]:
         query = f"SELECT * FROM entries WHERE {condition} ORDER BY day, rowid"  # noqa: S608  # fixed

@@ -11,6 +11,7 @@ from tallystick.services.reserve import step_keys
 from tallystick.services.reserve.config import ReserveConfig
 from tallystick.services.reserve.decisions import (
     EntryFacts,
+    Hold,
     Position,
     Redemption,
     Use,
@@ -25,7 +26,7 @@ from tallystick.services.reserve.rtgs_messages import Entry
 from tallystick.services.reserve.store import Closing, ReserveStore
 
 OPEN_WITHDRAWALS_MAX: Final = 1_000
-"""With this many unfinished, further withdrawals wait in the issuer's account."""
+"""With this many active, further withdrawals wait in the issuer's account."""
 
 
 class OpenEntry(NamedTuple):
@@ -71,6 +72,8 @@ class Survey:
     position: Position
     stray_minor: int
     """The part of the issuer's balance that no known withdrawal explains."""
+    waiting_minor: int
+    """The total of the rejected refunds that `withdrawals` omits until their turn."""
     stop_reasons: list[str]
     """While there are any, nothing is issued, redeemed, paid out or published."""
 
@@ -93,15 +96,18 @@ class Surveyor:
     async def take_survey(self) -> Survey:
         """Read new messages and withdrawals, and then look up every unfinished step."""
         config, store = self._config, self._store
-        await self._find_withdrawals()
+        blocked_references = await self._ledger.fetch_blocked_references()
+        has_whole_history = await self._find_withdrawals()
         stop_reasons = list(self._read_messages())
         # One snapshot, so that a reconciled day always comes with all of its debits.
         with store.transaction():
             closing, unlisted = store.read_closing(), store.list_unlisted_entries()
             open_entries = store.list_open_entries()
-            reports = {row: self._read_reports(row) for row in store.list_withdrawals()}
+            store.update_blocks(blocked_references, knows_seizures=has_whole_history)
+            holds, waiting_minor = store.read_due_withdrawals(), store.sum_waiting_refunds()
+            reports = {row: self._read_reports(row) for row in holds}
         withdrawals = [
-            await self._examine_withdrawal(row, closing, *reports[row]) for row in reports
+            await self._examine_withdrawal(row, holds[row], closing, *reports[row]) for row in holds
         ]
         payout_debits = {item.debit for item in withdrawals}
         unpaid_amounts = {item.facts.amount_minor for item in withdrawals if item.facts.is_unpaid}
@@ -117,6 +123,7 @@ class Surveyor:
             (item.facts for item in entries),
             (item.facts for item in withdrawals),
         )
+        position = position._replace(unpaid_minor=position.unpaid_minor + waiting_minor)
         if unlisted and unlisted[0].day <= closing.day:
             entry = unlisted[0]
             stop_reasons.append(f"The camt.053 of {entry.day} lacks the entry {entry.reference!r}.")
@@ -127,7 +134,15 @@ class Surveyor:
         stray_minor = balance_minor - sum(facts.amount_minor for facts in unredeemed)
         payout_day = find_payout_day(config, self._now_ms, closing.day)
         return Survey(
-            entries, withdrawals, closing, payout_day, supply, position, stray_minor, stop_reasons
+            entries,
+            withdrawals,
+            closing,
+            payout_day,
+            supply,
+            position,
+            stray_minor,
+            waiting_minor,
+            stop_reasons,
         )
 
     def _read_messages(self) -> Iterator[str]:
@@ -144,16 +159,18 @@ class Surveyor:
         except Mismatch as mismatch:
             yield str(mismatch)
 
-    async def _find_withdrawals(self) -> None:
+    async def _find_withdrawals(self) -> bool:
+        """Store new withdrawals and seizures, and return whether the history has no more."""
         with self._store.transaction():
-            after, count = self._store.read_cursor(), len(self._store.list_withdrawals())
+            after, count = self._store.read_cursor(), self._store.count_active_withdrawals()
         while count < OPEN_WITHDRAWALS_MAX:
-            withdrawals, cursor = await self._ledger.fetch_withdrawals(after)
-            if cursor == after:
-                return
+            page = await self._ledger.fetch_history_page(after)
+            if page.cursor == after:
+                return True
             with self._store.transaction():
-                self._store.add_withdrawals(withdrawals, after, cursor)
-            after, count = cursor, count + len(withdrawals)
+                self._store.add_history_page(page, after)
+            after, count = page.cursor, count + len(page.withdrawals)
+        return False
 
     def _read_reports(self, withdrawal: Withdrawal) -> tuple[list[Entry], list[str]]:
         """Return the debits and the camt.025 codes that have the id of a withdrawal's payout."""
@@ -161,7 +178,12 @@ class Surveyor:
         return self._store.list_debits(payout_id), self._store.list_response_codes(payout_id)
 
     async def _examine_withdrawal(
-        self, withdrawal: Withdrawal, closing: Closing, debits: list[Entry], codes: list[str]
+        self,
+        withdrawal: Withdrawal,
+        hold: Hold,
+        closing: Closing,
+        debits: list[Entry],
+        codes: list[str],
     ) -> OpenWithdrawal:
         keys = step_keys.derive_withdrawal_keys(self._config, withdrawal.position)
         redeemed, ending, rtgs_account = Lookup(), Lookup(), ""
@@ -170,6 +192,8 @@ class Surveyor:
             withdrawal = record_redemption(self._store, withdrawal, redeemed)
         if withdrawal.redemption_note:
             ending = await self._ledger.look_up(keys.ending)
+        elif redeemed.use is Use.MARKED:
+            ending, hold = redeemed, Hold.SEIZED
         else:
             rtgs_account = await self._find_rtgs_account(withdrawal.payer)
         redemption, day, nonce = step_keys.parse_redemption_note(withdrawal.redemption_note)
@@ -184,6 +208,7 @@ class Surveyor:
             is_debited=bool(debits),
             is_refused=bool(codes) and set(codes) <= set(self._config.final_codes),
             is_day_reconciled=self._config.first_day <= day <= closing.day,
+            hold=hold if redemption is Redemption.NONE else Hold.NONE,
         )
         debit = None
         if redemption is Redemption.FOR_PAYOUT and ending.use is not Use.SETTLED:

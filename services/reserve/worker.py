@@ -8,7 +8,7 @@ import structlog
 from tallystick.common.errors import OperationalError, require_present
 from tallystick.services.reserve import step_keys
 from tallystick.services.reserve.config import ReserveConfig
-from tallystick.services.reserve.decisions import Step, Use, decide_entry, decide_withdrawal
+from tallystick.services.reserve.decisions import Hold, Step, Use, decide_entry, decide_withdrawal
 from tallystick.services.reserve.folders import write_payout
 from tallystick.services.reserve.ledger import Lookup, ReserveLedger
 from tallystick.services.reserve.rtgs_calendar import to_rtgs_time
@@ -56,10 +56,16 @@ class ReserveWorker:
     async def advance(self, survey: Survey) -> bool:
         """Take the steps that are due. Return whether any took effect, which outdates `survey`."""
         withdrawal_steps = entry_steps = 0
+        rejected_refunds = []
         for withdrawal in survey.withdrawals:
             if withdrawal_steps < STEPS_PER_PASS_MAX:
                 use = await self._advance_withdrawal(withdrawal, survey)
                 withdrawal_steps += use is not Use.UNUSED
+                is_refund = decide_withdrawal(withdrawal.facts, is_stopped=False) is Step.REFUND
+                if is_refund and withdrawal.rejection and use is Use.UNUSED:
+                    rejected_refunds.append(withdrawal.withdrawal)
+        with self._store.transaction():
+            self._store.postpone_refunds(rejected_refunds)
         for entry in survey.entries:
             if entry_steps < STEPS_PER_PASS_MAX:
                 use = await self._advance_entry(entry, survey)
@@ -98,6 +104,8 @@ class ReserveWorker:
                 raise OperationalError(
                     f"`tallystick reserve status` lists no withdrawal {position}"
                 )
+            if item.facts.hold is not Hold.NONE:
+                raise OperationalError("this withdrawal is blocked or seized; see its case")
             resolved = item._replace(facts=item.facts._replace(is_resolved=True, holds_nonce=False))
             use = await self._advance_withdrawal(resolved, survey)
         if use is Use.MARKED:
@@ -143,6 +151,8 @@ class ReserveWorker:
                 return Use.SETTLED  # the redemption
             case Step.MARK_PAID:
                 lookup = await self.ledger.mark(key, step_keys.PAID_NOTE)
+            case Step.MARK_SEIZED:
+                lookup = await self.ledger.mark(item.keys.redemption, step_keys.SEIZURE_NOTE)
             case Step.REFUND:
                 note = build_refund_note(withdrawal.height, withdrawal.block_index)
                 lookup = await self.ledger.issue(
@@ -179,4 +189,6 @@ class ReserveWorker:
             if item.debit is not None:
                 self._store.finish_entry(item.debit)
         result = "refunded" if item.facts.ending is Use.SETTLED else "paid"
+        if item.facts.hold is Hold.SEIZED:
+            result = "not paid"  # the log must not reveal a hit
         log.info("withdrawal finished", position=item.withdrawal.position, result=result)

@@ -12,6 +12,7 @@ from typer.testing import CliRunner
 
 from tallystick.__main__ import app
 from tallystick.common.errors import OperationalError
+from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.reserve import ledger, worker
 from tallystick.services.reserve.ledger import ReserveLedger
 from tallystick.services.reserve.open_items import iter_open_items
@@ -169,6 +170,68 @@ async def test_final_refusal_and_unregistered_payer_are_refunded_but_a_payout_is
         await reserve.first.worker.refund_withdrawal(paid)
 
 
+async def test_blocked_or_seized_withdrawal_is_not_paid_with_the_money_of_another(reserve) -> None:
+    network, issuer, signer = reserve.network, reserve.config.account, LocalSigner.generate()
+    reviewer_id, custody = (network.open_account("central-bank", signer) for _ in range(2))
+    async with (
+        network.wallet("central-bank") as root,
+        network.wallet("central-bank", reviewer_id, signer) as reviewer,
+    ):
+
+        async def withdraw_and_block(amount):
+            digest = (await reserve.bank.pay(issuer, amount, ASSET)).receipt.outcome.digest
+            flag = RestrictionFlag.BLOCK_AMOUNT
+            assert await root.restrict(issuer, flag, amount=amount, asset=ASSET, reference=digest)
+            return digest
+
+        seized, released = await withdraw_and_block("1.00"), await withdraw_and_block("2.00")
+        await reserve.withdraw("3.00")
+        assert await reserve.settle() == []
+        assert [payout.amount_minor for payout in reserve.rtgs.paid] == [3_00]
+        with pytest.raises(OperationalError, match="is blocked"):
+            await reserve.first.worker.refund_withdrawal((await list_items(reserve))[0].id)
+        assert await root.lift(issuer, reference=released)
+        assert await root.set_reviewers([reviewer_id])
+        assert await root.restrict(custody, RestrictionFlag.NO_DEBITS)
+        seizure = await root.plan_seizure(
+            issuer, custody, "1.00", ASSET, reference=seized, cosigner=reviewer_id
+        )
+        assert await reviewer.endorse(seizure)
+        assert await root.seize(seizure)
+    for backup in None, b"":
+        reserve.first.restart(backup)
+        reserve.rtgs.replay()
+        assert (await reserve.settle(), await list_items(reserve)) == ([], [])
+        assert [payout.amount_minor for payout in reserve.rtgs.paid] == [3_00, 2_00]
+    assert await reserve.fetch_surplus_minor() == 0
+
+
+async def test_payer_who_refuses_refunds_stops_no_other_withdrawal(reserve, monkeypatch) -> None:
+    monkeypatch.setattr("tallystick.services.reserve.survey.OPEN_WITHDRAWALS_MAX", 2)
+    monkeypatch.setattr("tallystick.services.reserve.store.POSTPONED_PER_PASS_MAX", 1)
+    monkeypatch.setattr(ledger, "RETRY_MS", -ledger.RETRY_MS_MAX)
+    network, signer = reserve.network, LocalSigner.generate()
+    account = network.open_account(BANK, signer)
+    assert await reserve.bank.pay(account, "3.00", ASSET)
+    assert await reserve.bank.restrict(account, RestrictionFlag.NO_CREDITS)
+    async with network.wallet(BANK, account, signer) as customer:
+        for amount in "1.00", "2.00":
+            await reserve.withdraw(amount, customer)
+        for _ in "rejected", "postponed":
+            assert await reserve.settle() == []
+        await reserve.withdraw("7.00")
+        assert await reserve.settle() == []
+        assert [payout.amount_minor for payout in reserve.rtgs.paid] == [7_00]
+        position = (await reserve.first.worker.take_survey()).position
+        assert (position.unpaid_minor, position.surplus_minor) == (3_00, 0)
+        assert [item.kind for item in await list_items(reserve)] == ["withdrawal", "balance"]
+        assert await reserve.bank.lift(account)
+        for _ in "first turn", "second turn":
+            assert await reserve.settle() == []
+        assert (await customer.balance()).minor[ASSET] == 3_00
+    assert await list_items(reserve) == []
+
+
 async def test_unknown_credit_waits_and_its_return_stops_the_service_until_resolved(
     reserve,
 ) -> None:
@@ -198,10 +261,10 @@ async def test_unknown_credit_waits_and_its_return_stops_the_service_until_resol
 async def test_books_cannot_present_a_payment_from_before_the_start(reserve, monkeypatch) -> None:
     start = await reserve.withdraw("1.00")
     ledger, read_history = reserve.first.worker.ledger, reserve.wallet.history
-    assert await ledger.fetch_withdrawals(start) == ([], start)
+    assert await ledger.fetch_history_page(start) == ([], [], start)
     monkeypatch.setattr(reserve.wallet, "history", lambda **_: read_history(receipts=True))
     with pytest.raises(OperationalError, match="old payment"):
-        await ledger.fetch_withdrawals(start)
+        await ledger.fetch_history_page(start)
 
 
 async def test_debit_without_an_id_cannot_hide_a_payout(reserve) -> None:

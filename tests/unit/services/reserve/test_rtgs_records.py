@@ -12,7 +12,8 @@ from tallystick.deploy.sandbox.founding import format_toml
 from tallystick.deploy.sandbox.simulated_rtgs import SimulatedRtgs, build_reserve_settings
 from tallystick.services.reserve import folders, step_keys
 from tallystick.services.reserve.config import iter_setting_errors, load_config
-from tallystick.services.reserve.ledger import _derive_id
+from tallystick.services.reserve.decisions import Hold
+from tallystick.services.reserve.ledger import HistoryPage, Withdrawal, _derive_id
 from tallystick.services.reserve.reconciliation import Mismatch, reconcile_next_day
 from tallystick.services.reserve.rtgs_calendar import find_payout_day
 from tallystick.services.reserve.rtgs_messages import Payout, build_payout_file
@@ -177,6 +178,15 @@ def test_payouts_follow_the_hours_and_days_of_the_rtgs(config, time, closed, exp
     now_ms = int(datetime.fromisoformat(f"2099-01-{time}Z").timestamp()) * 1_000
     day = find_payout_day(config, now_ms, date(2099, 1, closed))
     assert day == (expected and date(2099, 1, expected))
+
+
+def test_block_ends_only_when_the_history_rules_out_a_seizure(records) -> None:
+    store, withdrawal = records.store, Withdrawal(7, 1, b"payer", 10_00, b"digest")
+    store.add_history_page(HistoryPage([withdrawal], [], "7-1"), store.read_cursor())
+    store.update_blocks([b"digest"], knows_seizures=True)
+    for knows_seizures, hold in (False, Hold.BLOCKED), (True, Hold.NONE):
+        store.update_blocks([], knows_seizures=knows_seizures)
+        assert store.read_due_withdrawals() == {withdrawal: hold}
 
 
 def test_every_wrong_setting_is_reported(config) -> None:
