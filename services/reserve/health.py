@@ -41,10 +41,10 @@ class ReserveStatus(Collector):
     """The result of the latest pass."""
 
     def __init__(self) -> None:
-        self.stop_reasons = ["The service is starting."]
-        self.surplus_minor = 0
-        self.longest_wait_ms = 0
-        self.is_statement_missing = False
+        self.stop_reasons: list[str] = ["The service is starting."]
+        self.surplus_minor: int = 0
+        self.longest_wait_ms: int = 0
+        self.is_statement_missing: bool = False
         self._first_seen_ms: dict[tuple[str, str], int] = {}
 
     def record_survey(self, config: ReserveConfig, survey: Survey, now_ms: int) -> None:
