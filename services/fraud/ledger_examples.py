@@ -23,9 +23,9 @@ from tallystick.services.database.store.fraud_dispositions import (
     list_dispositions,
 )
 from tallystick.services.database.tables.fraud import NOTICES, SUPERVISOR
+from tallystick.services.fraud.activity_store.temporary_store import open_temporary_activities
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.features import PaymentHistory
-from tallystick.services.fraud.history_store.temporary_store import open_temporary_activities
 from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.payment_source import iter_payment_batches
 from tallystick.services.fraud.training_examples import Example

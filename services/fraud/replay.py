@@ -18,8 +18,8 @@ from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.services.database.queries.index_ranges import administrative_condition
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.tables.fraud import LATE_MESSAGES
+from tallystick.services.fraud.activity_store.temporary_store import open_temporary_activities
 from tallystick.services.fraud.features import PaymentHistory
-from tallystick.services.fraud.history_store.temporary_store import open_temporary_activities
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.half_space_trees import DIGEST
 from tallystick.services.fraud.models.model_store import load_model

@@ -202,6 +202,9 @@ class ScoringStream:
             stored.cache.evict()
         if not self.is_recording:
             return await self._run_standby_step()
+        return await self._run_recording_step()
+
+    async def _run_recording_step(self) -> bool:
         if self.progress.blocked_reason:  # Reading on instead would use unbounded memory.
             await self.write_results()
         if self._settings is not None:

@@ -1,11 +1,28 @@
 """Opens the gateway's connection to the ledger, for its process and for its commands."""
 
+from tallystick.common.errors import OperationalError
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.iso.config import IsoConfig
 from tallystick.services.iso.payment.amounts import resolve_ledger_amount
+from tallystick.services.iso.payment.approval_requests import PaymentApprovals
+from tallystick.services.iso.payment.customer_check import CustomerCheck
+from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
+from tallystick.services.iso.payment.declared_forms import DeclaredForms
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
+from tallystick.services.iso.payment.file_claims import FileClaims
+from tallystick.services.iso.payment.former_accounts import FormerAccounts
+from tallystick.services.iso.payment.instant_payments import InstantPayments
+from tallystick.services.iso.payment.ledger_components import Ledger
+from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.other_accounts import OtherAccounts
+from tallystick.services.iso.payment.payment_signer import PaymentSigner, longest_hold_ms
+from tallystick.services.iso.payment.pending_cancellation import PendingCanceller
+from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
+from tallystick.services.iso.payment.returns import ReturnReserver
+from tallystick.services.iso.payment.transaction_claims import TransactionClaims
+from tallystick.services.iso.payment.waiting_capacity import WaitingCapacity
+from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.screening.block_coverage import CoverageCheck
 from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.screening.screener import MessageScreening
@@ -45,4 +62,69 @@ def build_refund_gate(
         wallet.account,
         CoverageCheck(books, wallet.account, wallet.reader.height),
         lambda message: resolve_ledger_amount(message, wallet.terms.exponents),
+    )
+
+
+def check_periods(config: IsoConfig, wallet: Wallet) -> None:
+    """Raise `OperationalError` if a configured period is longer than the network allows."""
+    validity_ms = wallet.terms.max_validity_ms
+    valid_for_ms = config.valid_for_s * 1_000
+    longest_ms = longest_hold_ms(validity_ms)
+    if valid_for_ms > validity_ms:
+        raise OperationalError(
+            f"valid_for_s: this network allows at most {validity_ms // 1000} seconds"
+        )
+    if config.hold_for_s * 1_000 > longest_ms:
+        raise OperationalError(
+            f"hold_for_s: this network allows at most {longest_ms // 1000} seconds"
+        )
+
+
+def build_ledger_components(
+    config: IsoConfig, wallet: Wallet, reporter: Reporter, vault: Vault, instant: InstantPayments
+) -> Ledger:
+    """Create the components that check, sign and reject payments on the ledger."""
+    valid_for_ms = config.valid_for_s * 1_000
+    longest_ms = longest_hold_ms(wallet.terms.max_validity_ms)
+    hold_for_ms = (config.hold_for_s * 1_000 or longest_ms) if config.may_wait else None
+    books = reporter.books
+    rules = NetworkRules(wallet, reporter.bank)
+    duplicate_check = build_duplicate_check(config, wallet, books, reporter.bank)
+    agent = reporter.by.agent
+    customers = CustomerCheck(books, vault, reporter.bank, agent, config.limits, wallet.now_ms)
+    customers.warn_of_unknown_assets(wallet.terms.exponents)
+    approvals = PaymentApprovals(
+        wallet, books.database, vault, reporter.bank, config.request_approval
+    )
+    canceller = PendingCanceller(wallet, books.database, approvals)
+    refusals = RefusalRecorder(wallet, duplicate_check, valid_for_ms, canceller)
+    former_accounts = FormerAccounts(
+        wallet.account, books.database, duplicate_check, refusals, rules
+    )
+    duplicate_check.load_former_accounts = former_accounts.synchronize
+    forms = DeclaredForms(config.payment_id, duplicate_check, refusals, valid_for_ms)
+    return Ledger(
+        wallet,
+        duplicate_check,
+        refusals,
+        ReturnReserver(wallet, duplicate_check, books),
+        PaymentSigner(
+            wallet,
+            rules,
+            reporter.zone,
+            valid_for_ms,
+            hold_for_ms,
+            config.queue_for_s * 1_000,
+            config.allow_past_dates,
+            schedules_orders=config.schedule_orders,
+            pays_instantly=config.instant,
+        ),
+        FileClaims(duplicate_check, refusals, books.database, vault),
+        rules,
+        CustomerRestrictions(wallet, books, vault, reporter.bank),
+        customers,
+        approvals,
+        TransactionClaims(wallet, duplicate_check, refusals, books.database, vault, forms),
+        instant,
+        WaitingCapacity(books, reporter.bank, wallet.account, wallet.now_ms),
     )

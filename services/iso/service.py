@@ -58,35 +58,22 @@ from tallystick.services.iso.intake.instant_intake import InstantIntake, check_a
 from tallystick.services.iso.intake.ordered_returns import OrderedReturns
 from tallystick.services.iso.intake.validation import FileValidator
 from tallystick.services.iso.ledger_access import (
-    build_duplicate_check,
+    build_ledger_components,
     build_refund_gate,
+    check_periods,
     open_wallet,
 )
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.monitor import Monitor
-from tallystick.services.iso.payment.approval_requests import PaymentApprovals
 from tallystick.services.iso.payment.books_progress import wait_for_ledger_height
-from tallystick.services.iso.payment.customer_check import CustomerCheck
-from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
-from tallystick.services.iso.payment.declared_forms import DeclaredForms
 from tallystick.services.iso.payment.early_payments import find_address_error
-from tallystick.services.iso.payment.file_claims import FileClaims
-from tallystick.services.iso.payment.former_accounts import FormerAccounts
 from tallystick.services.iso.payment.freeze_watch import FreezeWatch
 from tallystick.services.iso.payment.instant_payments import InstantPayments
-from tallystick.services.iso.payment.ledger_components import Ledger
-from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
-from tallystick.services.iso.payment.payment_signer import PaymentSigner, longest_hold_ms
 from tallystick.services.iso.payment.peer_backlog import PeerBacklog
-from tallystick.services.iso.payment.pending_cancellation import PendingCanceller
 from tallystick.services.iso.payment.pending_watch import PendingWatch
-from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
-from tallystick.services.iso.payment.returns import ReturnReserver
 from tallystick.services.iso.payment.routing import DirectoryRouter
-from tallystick.services.iso.payment.transaction_claims import TransactionClaims
-from tallystick.services.iso.payment.waiting_capacity import WaitingCapacity
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.legacy_output import take_over_output
 from tallystick.services.iso.reports.message_lookup import StoredMessages
@@ -173,7 +160,7 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         books = Books(database, genesis)
         writer = _build_responding_bank(config)
         zone = load_time_zone(settings.time_zone)
-        _check_periods(config, wallet)
+        check_periods(config, wallet)
         bank = await bind_store(config, books, wallet)
         await database.write_durably(record_or_check_shard, genesis, settings.banks)
         await books.run_query_on_any_schema(lambda snapshot: check_bank_on_shard(snapshot, bank))
@@ -316,7 +303,7 @@ def _build_message_handlers(
     zone = reporter.zone
     sender, offers = (interbank.sender, interbank.offer_sender) if interbank else (None, None)
     instant = InstantPayments(config.instant, offers, responses.metrics)
-    ledger = _build_ledger_components(config, wallet, reporter, vault, instant)
+    ledger = build_ledger_components(config, wallet, reporter, vault, instant)
     responses.metrics.postponing.set_function(ledger.capacity.is_full)
     give_up_ms = config.give_up_s * 1_000
     refunds = None
@@ -398,71 +385,6 @@ def _build_responding_bank(config: IsoConfig) -> RespondingBank:
         config.member_id or None,
         config.name or None,
         quotes_instant_payments=config.safe_refunds,
-    )
-
-
-def _check_periods(config: IsoConfig, wallet: Wallet) -> None:
-    """Raise `OperationalError` if a configured period is longer than the network allows."""
-    validity_ms = wallet.terms.max_validity_ms
-    valid_for_ms = config.valid_for_s * 1_000
-    longest_ms = longest_hold_ms(validity_ms)
-    if valid_for_ms > validity_ms:
-        raise OperationalError(
-            f"valid_for_s: this network allows at most {validity_ms // 1000} seconds"
-        )
-    if config.hold_for_s * 1_000 > longest_ms:
-        raise OperationalError(
-            f"hold_for_s: this network allows at most {longest_ms // 1000} seconds"
-        )
-
-
-def _build_ledger_components(
-    config: IsoConfig, wallet: Wallet, reporter: Reporter, vault: Vault, instant: InstantPayments
-) -> Ledger:
-    """Create the components that check, sign and reject payments on the ledger."""
-    valid_for_ms = config.valid_for_s * 1_000
-    longest_ms = longest_hold_ms(wallet.terms.max_validity_ms)
-    hold_for_ms = (config.hold_for_s * 1_000 or longest_ms) if config.may_wait else None
-    books = reporter.books
-    rules = NetworkRules(wallet, reporter.bank)
-    duplicate_check = build_duplicate_check(config, wallet, books, reporter.bank)
-    agent = reporter.by.agent
-    customers = CustomerCheck(books, vault, reporter.bank, agent, config.limits, wallet.now_ms)
-    customers.warn_of_unknown_assets(wallet.terms.exponents)
-    approvals = PaymentApprovals(
-        wallet, books.database, vault, reporter.bank, config.request_approval
-    )
-    canceller = PendingCanceller(wallet, books.database, approvals)
-    refusals = RefusalRecorder(wallet, duplicate_check, valid_for_ms, canceller)
-    former_accounts = FormerAccounts(
-        wallet.account, books.database, duplicate_check, refusals, rules
-    )
-    duplicate_check.load_former_accounts = former_accounts.synchronize
-    forms = DeclaredForms(config.payment_id, duplicate_check, refusals, valid_for_ms)
-    return Ledger(
-        wallet,
-        duplicate_check,
-        refusals,
-        ReturnReserver(wallet, duplicate_check, books),
-        PaymentSigner(
-            wallet,
-            rules,
-            reporter.zone,
-            valid_for_ms,
-            hold_for_ms,
-            config.queue_for_s * 1_000,
-            config.allow_past_dates,
-            schedules_orders=config.schedule_orders,
-            pays_instantly=config.instant,
-        ),
-        FileClaims(duplicate_check, refusals, books.database, vault),
-        rules,
-        CustomerRestrictions(wallet, books, vault, reporter.bank),
-        customers,
-        approvals,
-        TransactionClaims(wallet, duplicate_check, refusals, books.database, vault, forms),
-        instant,
-        WaitingCapacity(books, reporter.bank, wallet.account, wallet.now_ms),
     )
 
 

@@ -1,1 +1,1 @@
-"""Keeps the payment history and the online models in a database, behind a bounded cache."""
+"""Keeps the running service's payment history and online models in step with its scores."""

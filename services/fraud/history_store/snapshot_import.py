@@ -19,8 +19,8 @@ from tallystick.common.errors import OperationalError
 from tallystick.services.database.store.fraud_histories import remove_erased
 from tallystick.services.database.tables.fraud import SNAPSHOT_FILE, read_last_account_score
 from tallystick.services.fraud.activities import BY_ACCOUNT_SUFFIX
+from tallystick.services.fraud.activity_store.activity_cache import ActivityRow, write_rows
 from tallystick.services.fraud.features import VERSION
-from tallystick.services.fraud.history_store.activity_cache import ActivityRow, write_rows
 from tallystick.services.fraud.history_store.heads import Head, HistoryState, advance_head
 from tallystick.services.fraud.history_store.online_models import ModelRow, write_models
 from tallystick.services.fraud.payment_source import BEFORE_ALL

@@ -15,9 +15,9 @@ from tallystick.services.database.cursor import last_block_position
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.store.fraud_histories import remove_erased
 from tallystick.services.database.tables.fraud import lock_scores
+from tallystick.services.fraud.activity_store.activity_cache import ActivityCache, write_rows
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.history_store import heads, online_models, sweep
-from tallystick.services.fraud.history_store.activity_cache import ActivityCache, write_rows
 from tallystick.services.fraud.history_store.heads import Head, HistoryState
 from tallystick.services.fraud.history_store.snapshot_import import import_snapshot
 from tallystick.services.fraud.score_recorder import RecordedScoresLost

@@ -14,10 +14,10 @@ from tallystick.common.errors import OperationalError
 from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.store.fraud_dispositions import list_dispositions
+from tallystick.services.fraud.activity_store.temporary_store import open_temporary_activities
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.history.cells import OTHER_BANK
-from tallystick.services.fraud.history_store.temporary_store import open_temporary_activities
 from tallystick.services.fraud.monitoring.rules import Hit, RuleSet, iter_observations
 from tallystick.services.fraud.payment_record import UNSPECIFIED, LabelledPayment
 from tallystick.services.fraud.payment_source import iter_payment_batches

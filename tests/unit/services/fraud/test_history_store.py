@@ -16,8 +16,9 @@ from tallystick.services.database.tables.fraud import (
 )
 from tallystick.services.fraud import stream_scorer
 from tallystick.services.fraud.account_profile import AccountActivity
+from tallystick.services.fraud.activity_store import activity_cache
 from tallystick.services.fraud.features import HISTORY_EXPIRY_MS
-from tallystick.services.fraud.history_store import activity_cache, stored_history, sweep
+from tallystick.services.fraud.history_store import stored_history, sweep
 from tallystick.services.fraud.history_store.heads import Head
 from tallystick.services.fraud.history_store.stored_history import (
     HistoryOwner,

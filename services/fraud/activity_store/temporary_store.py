@@ -8,7 +8,7 @@ from typing import Final
 
 from tallystick.services.database.tables.fraud import HISTORIES
 from tallystick.services.fraud.activities import Activities
-from tallystick.services.fraud.history_store.activity_cache import ActivityCache, write_rows
+from tallystick.services.fraud.activity_store.activity_cache import ActivityCache, write_rows
 from tallystick.services.sql.connections import SqliteDatabase
 
 _HISTORY: Final = 1

@@ -1,0 +1,1 @@
+"""Keeps the activity of each party in a database, behind a bounded cache."""
