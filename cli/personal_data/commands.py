@@ -37,7 +37,6 @@ from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.services.books.people import erasure, person_separation
 from tallystick.services.books.people.certified_erasure import (
-    PURGE_NOTICE,
     ErasureForbidden,
     ErasureResult,
     erase_and_certify,
@@ -410,12 +409,12 @@ async def _erase_person(
 
 
 def _print_erasure_result(file: Path, result: ErasureResult, as_json: bool) -> None:
-    key_count, deleted_records, namesakes, shared_accounts = result
+    key_count, deleted_records, namesakes, shared_accounts, traces = result
     not_reached = [
         f"{mark}, which others have used: its joint records, and its records in earlier backups"
         for mark in shared_accounts
     ]
-    not_reached += (*NOT_ERASABLE, PURGE_NOTICE)
+    not_reached += (*NOT_ERASABLE, *traces)
     document: dict[str, object] = {
         "certificate": str(file),
         "records": deleted_records,

@@ -25,7 +25,7 @@ from tallystick.common.errors import OperationalError
 from tallystick.services.personal_data import postgres_scrub, sqlite_files
 from tallystick.services.personal_data.key_upgrade import ALL_TABLES, missing_database_message
 from tallystick.services.personal_data.person_keys import KEY_DATABASE_INFO, KEYS, PEOPLE, SECRETS
-from tallystick.services.sql.batches import VALUES_PER_QUERY_MAX
+from tallystick.services.sql.batches import SCAN_SETTINGS, VALUES_PER_QUERY_MAX
 from tallystick.services.sql.bulk_insert import insert_rows
 from tallystick.services.sql.engines import create_postgres_engine, create_sqlite_engine
 from tallystick.services.sql.errors import (
@@ -106,7 +106,7 @@ def open_key_database(url: str, folder: Path) -> KeyDatabase:
     if url.startswith("sqlite:///"):
         return SqliteKeyDatabase(folder / url.removeprefix("sqlite:///"))
     if url.startswith(("postgresql://", "postgres://")):
-        return PostgresKeyDatabase(url)
+        return PostgresKeyDatabase(url, disabled_settings=SCAN_SETTINGS)  # it only looks up keys
     raise OperationalError("people_keys must be sqlite:///FILE or postgresql://USER@HOST/NAME")
 
 
@@ -245,13 +245,15 @@ class PostgresKeyDatabase:
     from a coroutine's transaction on another database without blocking that event loop.
     """
 
-    def __init__(self, url: str, label: str = "the key database") -> None:
+    def __init__(
+        self, url: str, label: str = "the key database", disabled_settings: Sequence[str] = ()
+    ) -> None:
         """Start the connection thread. `label` names the database in error messages."""
         self._label = label
         self.where = url.partition("?")[0].rpartition("@")[2]
         server_settings = {"application_name": "tallystick personal-data"}
         self._engine = create_postgres_engine(
-            url, "read-write", server_settings, CONNECTIONS, BUSY_TIMEOUT_S
+            url, "read-write", server_settings, CONNECTIONS, BUSY_TIMEOUT_S, disabled_settings
         )
         self._busy: set[Any] = set()
         """The asyncpg connections in use. They are closed instead of cancelled, because a cancelled
@@ -320,6 +322,7 @@ class PostgresKeyDatabase:
 
     def copy_to(self, path: Path) -> None:
         def copy_tables(source: Connection) -> None:
+            source.exec_driver_sql("SET LOCAL enable_seqscan = on")
             engine = create_engine(URL.create("sqlite", database=os.fspath(path)))
             try:
                 with engine.begin() as target:

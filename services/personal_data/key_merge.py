@@ -80,8 +80,6 @@ def merge_backup(key_database: KeyDatabase, backup: Connection) -> None:
     """
 
     def merge_tables(target: Connection) -> None:
-        if target.dialect.name == "postgresql":  # or it plans for tables that are still empty
-            target.exec_driver_sql("SET LOCAL enable_seqscan = off")
         current = target.execute(select(KEY_DATABASE_INFO)).one_or_none()
         if current is None:
             initialize(target)

@@ -25,7 +25,6 @@ from sqlalchemy import (
     String,
     Table,
     bindparam,
-    insert,
     null,
     select,
     update,
@@ -53,9 +52,15 @@ from tallystick.services.personal_data.payee_subjects import (
     iter_oversized_customers,
     register_entries,
 )
-from tallystick.services.personal_data.tables import NUMBER, STORE, link_records, relink_record
+from tallystick.services.personal_data.tables import (
+    NUMBER,
+    STORE,
+    link_records,
+    relink_record,
+)
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched
+from tallystick.services.sql.bulk_insert import insert_mappings
 from tallystick.services.sql.changes import Topic, announce
 
 KIND: Final = "payee"
@@ -93,6 +98,9 @@ PAYEES: Final = Table(
   `person` is then the customer, and not the account.
 """
 Index("payees_of", PAYEES.c.owner, PAYEES.c.id)
+Index("payees_author", PAYEES.c.author)
+_IS_ENDED: Final = PAYEES.c.ended_by.is_not(None)
+Index("payees_ended_by", PAYEES.c.ended_by, sqlite_where=_IS_ENDED, postgresql_where=_IS_ENDED)
 
 PAYEE_MARKS: Final = Table(
     "payee_marks",
@@ -107,8 +115,8 @@ _ALL_ENTRIES: Final = (
     select(PAYEES, PAYEE_MARKS.c.token)
     .join_from(PAYEE_MARKS, PAYEES, PAYEE_MARKS.c.payee == PAYEES.c.id)
     .where(PAYEE_MARKS.c.token.in_(bindparam("tokens", expanding=True)))
-    .where(PAYEES.c.owner + 0 == bindparam("bank"))  # or else SQLite scans the bank's directory
 )
+"""A token belongs to one bank. A condition on `owner` would make both databases scan the table."""
 _TOKENS: Final = (
     select(PAYEE_MARKS.c.token)
     .where(PAYEE_MARKS.c.token.in_(bindparam("tokens", expanding=True)))
@@ -217,7 +225,7 @@ def find_entries(
         if not is_migrated:
             columns = (column for column in statement.selected_columns if column.key != "holder")
             statement = statement.with_only_columns(*columns, null().label("holder"))
-        for row in connection.execute(statement, {"tokens": batch, "bank": bank}):
+        for row in connection.execute(statement, {"tokens": batch}):
             rows[row.id] = row
             marks_by_entry[row.id].add(marks_by_token[row.token])
     by_mark: dict[str, list[Entry]] = defaultdict(list)
@@ -239,7 +247,7 @@ def find_entry_ids(
     marks_by_token = _compute_search_tokens(vault, bank, marks)
     ids: dict[str, set[bytes]] = defaultdict(set)
     for batch in batched(marks_by_token):
-        rows = connection.execute(_CURRENT_IDS, {"tokens": batch, "bank": bank}).all()
+        rows = connection.execute(_CURRENT_IDS, {"tokens": batch}).all()
         for token, entry_id in rows:
             ids[marks_by_token[token]].add(entry_id)
     return ids
@@ -438,7 +446,7 @@ def _insert_entries(
     )
     for (entry_id, column), data in zip(plaintexts, ciphertexts, strict=True):
         rows[entry_id][column] = data
-    connection.execute(insert(PAYEES), list(rows.values()))
+    insert_mappings(connection, PAYEES, list(rows.values()))
     announce(connection, Topic.RECORDS)
     index_payees(connection, vault, bank, payees.items())
     link_records(connection, KIND, ((person, id_) for id_ in payees for person in owners[id_]))
@@ -552,4 +560,4 @@ def index_payees(
         for entry_id, payee in payees
         for identifier in payee.identifiers
     ]
-    connection.execute(insert(PAYEE_MARKS), rows)
+    insert_mappings(connection, PAYEE_MARKS, rows)

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from sqlalchemy import Connection, insert
+from sqlalchemy import Connection
 
 from tallystick.services.personal_data.holdings import (
     ACCOUNTS_PER_CUSTOMER_MAX,
@@ -22,6 +22,7 @@ from tallystick.services.personal_data.name_index import read_identifiers
 from tallystick.services.personal_data.payee_conflicts import AdditionPlan, PayeeConflict
 from tallystick.services.personal_data.payee_entry import Payee
 from tallystick.services.personal_data.vault import PersonId, Vault
+from tallystick.services.sql.bulk_insert import insert_mappings
 
 
 def register_entries(
@@ -59,9 +60,18 @@ def register_entries(
                 Holding(entry_id, account, bank, customer_id, *period_ms, now_ms)._asdict()
                 for account in (*account_ids, *ledger_accounts)
             ]
-    if rows:
-        connection.execute(insert(HOLDINGS), rows)
+    insert_mappings(connection, HOLDINGS, rows)
     return owners
+
+
+def list_subject_identifiers(bank: int, payees: Sequence[Payee]) -> set[str]:
+    """Return the identifiers of these entries' customers and accounts."""
+    marks: set[str] = set()
+    for payee in payees:
+        marks.update(payee.unique_identifiers, [ledger_account_identifier(payee.account)])
+        if payee.customer_number:
+            marks.add(customer_identifier(bank, payee.customer_number))
+    return marks
 
 
 def iter_oversized_customers(

@@ -33,6 +33,7 @@ from tallystick.services.personal_data.identifier_cipher import IdentifierCipher
 from tallystick.services.personal_data.identifiers import ACCOUNT, NAME, NUMBER_MARK
 from tallystick.services.personal_data.name_spelling import derive_name_key
 from tallystick.services.sql.batches import batched
+from tallystick.services.sql.bulk_insert import insert_mappings
 
 KEY_BYTES: Final = 32
 ID_BYTES: Final = 16
@@ -414,6 +415,12 @@ def request_scrub(connection: Connection) -> None:
     connection.execute(insert(SCRUBS_DUE), {"id": urandom(ID_BYTES)})
 
 
+def complete_scrubs(connection: Connection, requests: Iterable[bytes]) -> None:
+    """Delete these rows of `SCRUBS_DUE`."""
+    for batch in batched(requests):
+        connection.execute(delete(SCRUBS_DUE).where(SCRUBS_DUE.c.id.in_(batch)))
+
+
 def set_legal_hold(
     connection: Connection, cipher: IdentifierCipher, person: bytes, reason: str, now_ms: int
 ) -> None:
@@ -469,5 +476,5 @@ def _build_name_rows(
 
 def _flush_rows(connection: Connection, rows: list[dict[str, Any]], table: Table) -> None:
     if rows:
-        connection.execute(insert(table), rows)
+        insert_mappings(connection, table, rows)
         rows.clear()

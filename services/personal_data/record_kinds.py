@@ -105,6 +105,8 @@ class RecordKind:
     """Whether the data subject must not learn that these records exist (tipping off). They are
     retained and erased like any others, but no report, export or certificate mentions them.
     """
+    tombstones: Callable[[Connection, Vault, DataSubject], Iterable[str]] | None = None
+    """Return the texts that must still be recognized after these records' erasure."""
 
 
 def record_identifier(kind: str, key: bytes) -> str:

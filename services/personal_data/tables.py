@@ -28,6 +28,7 @@ from sqlalchemy import (
 from tallystick.services.personal_data.person_keys import KEY_LIST
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched
+from tallystick.services.sql.bulk_insert import insert_mappings
 
 STORE: Final = MetaData()
 """Metadata of all store tables that Alembic manages."""
@@ -54,7 +55,6 @@ Index("people_links_record", LINKS.c.kind, LINKS.c.record)
 
 Link = tuple[PersonId, bytes]
 """A data subject's id and the key of a record about them."""
-_LINK: Final = insert(LINKS)
 _UNLINK: Final = delete(LINKS).filter_by(kind=bindparam("kind")).where(LINKS.c.record.in_(KEY_LIST))
 
 
@@ -78,8 +78,7 @@ def link_records(connection: Connection, kind: str, links: Iterable[Link]) -> No
         {"person": person, "kind": kind, "record": record}
         for person, record in dict.fromkeys(links)
     ]
-    if rows:
-        connection.execute(_LINK, rows)
+    insert_mappings(connection, LINKS, rows)
 
 
 def adopt_records(

@@ -23,7 +23,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
-from sqlalchemy import Connection, delete, select, update
+from sqlalchemy import Connection, select, update
 
 from tallystick.common.errors import OperationalError, invariant
 from tallystick.services.personal_data import account_links, compression
@@ -372,8 +372,7 @@ class Vault:
         due = self.keys.read(lambda connection: connection.scalars(select(SCRUBS_DUE)).all())
         if due:
             self.keys.scrub()
-            statement = delete(SCRUBS_DUE).where(SCRUBS_DUE.c.id.in_(due))
-            self.keys.write(lambda connection: connection.execute(statement))
+            self.keys.write(lambda connection: persons.complete_scrubs(connection, due))
 
     def encrypt(self, people: Sequence[PersonId], data: bytes, purpose: str) -> bytes:
         """Encrypt `data` so that decrypting it requires the keys of all of `people`.

@@ -4,12 +4,14 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any, Final, TypeVar
 
-from sqlalchemy import ColumnElement, Connection, bindparam, select
+from sqlalchemy import ColumnElement, Connection, bindparam, func, select
 
 T = TypeVar("T")
 
 VALUES_PER_QUERY_MAX: Final = 1_000
 """Maximum number of values in one SQL condition."""
+SCAN_SETTINGS: Final = "enable_seqscan", "enable_hashjoin", "enable_mergejoin"
+"""The PostgreSQL settings that allow a plan to read a whole table."""
 
 
 def batched(values: Iterable[T]) -> Iterator[list[T]]:
@@ -17,6 +19,16 @@ def batched(values: Iterable[T]) -> Iterator[list[T]]:
     iterator = iter(values)
     while batch := list(islice(iterator, VALUES_PER_QUERY_MAX)):
         yield batch
+
+
+def prefer_index_lookups(connection: Connection) -> None:
+    """Make PostgreSQL look up each value of a batch in an index, for the rest of the transaction.
+
+    It would scan a table that has outgrown its statistics once for every batch.
+    """
+    if connection.dialect.name == "postgresql":
+        changes = (func.set_config(name, "off", True) for name in SCAN_SETTINGS)
+        connection.execute(select(*changes))
 
 
 def find_present(

@@ -1,13 +1,13 @@
 """Bulk writes. Inserts use multi-row statements for SQLite and binary COPY for PostgreSQL."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from itertools import chain
 from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import astuple
-from sqlalchemy import Connection, Table, Update, bindparam, insert, update
+from sqlalchemy import Connection, Insert, Table, Update, bindparam, insert, update
 from sqlalchemy.dialects import sqlite
 
 from tallystick.common.errors import invariant
@@ -19,6 +19,8 @@ ROWS_PER_STATEMENT: Final = 50
 """Rows per SQLite statement. A third faster than single rows, and far below the 32,766-value
 limit.
 """
+BULK_ROWS_MIN: Final = 200
+"""For fewer rows, COPY is not worth its additional round trips."""
 
 
 def build_row(table: Table, **values: object) -> Row:
@@ -38,6 +40,17 @@ def insert_structs(connection: Connection, table: Table, rows: Sequence[Struct])
     if rows:
         invariant(rows[0].__struct_fields__ == _list_columns(table), "fields differ from columns")
         insert_rows(connection, table, list(map(astuple, rows)))
+
+
+def insert_mappings(
+    connection: Connection, table: Table, rows: Sequence[Mapping[str, Any]]
+) -> None:
+    """Insert any number of rows that name every column, after the transaction's first statement."""
+    if len(rows) >= BULK_ROWS_MIN:
+        names = _list_columns(table)
+        insert_rows(connection, table, [tuple([row[name] for name in names]) for row in rows])
+    elif rows:
+        connection.execute(_build_insert(table), rows)
 
 
 def insert_rows(connection: Connection, table: Table, rows: Sequence[Row]) -> None:
@@ -61,6 +74,11 @@ def insert_rows(connection: Connection, table: Table, rows: Sequence[Row]) -> No
 def build_row_update(table: Table, key_columns: tuple[str, ...]) -> Update:
     """Return an UPDATE that takes the key as parameters `its_COLUMN`, and sets the others."""
     return update(table).filter_by(**{name: bindparam(f"its_{name}") for name in key_columns})
+
+
+@lru_cache(maxsize=64)
+def _build_insert(table: Table) -> Insert:
+    return insert(table)
 
 
 @lru_cache(maxsize=64)

@@ -85,6 +85,7 @@ def create_postgres_engine(
     settings: Mapping[str, str],
     connections: int,
     busy_s: float,
+    disabled_settings: Sequence[str] = (),
     **options: Any,
 ) -> AsyncEngine:
     """Create a PostgreSQL connection pool that reconnects after a server restart or failover.
@@ -95,19 +96,21 @@ def create_postgres_engine(
         settings: Server settings for each new connection.
         connections: The size of the pool.
         busy_s: How long to wait for a free connection.
+        disabled_settings: Planner settings to turn off.
         options: Further arguments for `create_async_engine`.
 
     Raises:
         OperationalError: The URL has an unsupported option.
     """
     parse_url_options(url)  # report invalid options at startup
+    setup = "; ".join(f"SET {name} = off" for name in ("jit", *disabled_settings))
 
     async def open_connection(*_: object, **__: object) -> Any:
         connection = await connect(url, target, dict(settings))
         try:
             # Until a table is analyzed, a cheap query can look costly enough to be compiled, which
             # takes up to a second. PgBouncer would refuse this as a startup parameter.
-            await connection.execute("SET jit = off", timeout=CONNECT_S)
+            await connection.execute(setup, timeout=CONNECT_S)
             if target == "read-write" and url not in _URLS_WITH_SESSIONS:
                 async with asyncio.timeout(CONNECT_S):
                     await _require_session_pooling(connection, url)

@@ -52,11 +52,14 @@ async def run_nightly_job(
         deadline_s = time.monotonic() + STEP_S_MAX
         return lambda: time.monotonic() > deadline_s
 
+    scrub_due_ms = await books.database.read(purge.SCRUB_DUE_MS.read)
+    if scrub_due_ms is not None and scrub_due_ms <= now_ms:
+        await purge.scrub_keys(books)
     if problems := await check_key_consistency(books):
         raise OperationalError(problems[0])
     due_ms = await books.database.read(purge.read_purge_due_ms)
     if due_ms is not None and due_ms <= now_ms:
-        await purge.purge_traces(books, kinds, should_stop=limit_step())
+        await purge.rotate_search_secret(books, kinds, limit_step())
     result = RetentionResult() if retention is None else await retention.run(limit_step())
     await books.database.write_durably(set_alert, JOB_ALERT, None)
     return result

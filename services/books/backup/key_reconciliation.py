@@ -178,6 +178,8 @@ def _repeat_erasures(
     logged_marks = vault.read_erasure_log(unapplied_ids).values()
     marks = tuple(mark for group in logged_marks for mark in group)
     subjects = [DataSubject(tuple(ids), marks)]
+    erasure.leave_tombstones(connection, vault, kinds, subjects[0])
+    purge.SCRUB_DUE_MS.write(connection, 0)  # a restore may have lost the certified deadline
     if marks:
         subjects.append(DataSubject(tuple(ids), ()))
     counts = (erasure.delete_records(connection, kinds, subject) for subject in subjects)

@@ -26,7 +26,6 @@ from tallystick.services.personal_data.authors import (
 from tallystick.services.personal_data.identifiers import USER
 from tallystick.services.personal_data.job_state import JobState
 from tallystick.services.personal_data.payee_directory import PAYEES
-from tallystick.services.personal_data.person_keys import ID_BYTES
 from tallystick.services.personal_data.postgres_scrub import drop_statistics
 from tallystick.services.personal_data.record_kinds import DataSubject, Record, RecordKind
 from tallystick.services.personal_data.vault import Vault
@@ -67,9 +66,17 @@ def _is_user(subject: DataSubject) -> bool:
     return any(mark.startswith(USER) for mark in subject.identifiers)
 
 
-def _authored_by_condition(column: Column[Any], subject: DataSubject) -> ColumnElement[bool]:
-    id_in_hex = func.substr(column, func.length(column) - (2 * ID_BYTES - 1))
-    return id_in_hex.in_([person_id.hex() for person_id in subject.ids])
+def _build_author_condition(
+    connection: Connection, column: Column[Any], subject: DataSubject
+) -> ColumnElement[bool]:
+    """Select a user's rows. A pseudonym may have any prefix, so this visits every author."""
+    lowest = select(func.min(column).label("name"))
+    authors = lowest.where(column > "").cte("authors", recursive=True)
+    following = lowest.where(column > authors.c.name).scalar_subquery()
+    authors = authors.union_all(select(following).where(authors.c.name.is_not(None)))
+    pseudonyms = tuple(map(format_pseudonym, subject.ids))
+    names = connection.scalars(select(authors.c.name))
+    return column.in_([name for name in names if name and name.endswith(pseudonyms)])
 
 
 def _iter_authored_notes(
@@ -87,14 +94,16 @@ def _iter_authored_notes(
 def _list_user_actions(connection: Connection, vault: Vault, subject: DataSubject) -> list[Record]:
     if not _is_user(subject):
         return []
-    actions = [
-        (row.written_ms, "wrote a note") for row in _iter_authored_notes(connection, vault, subject)
-    ]
+    own_notes = _iter_authored_notes(connection, vault, subject)
+    actions = [(row.written_ms, "wrote a note") for row in own_notes]
     for column, time_column, action in _AUTHOR_COLUMNS:
-        times = connection.scalars(
-            select(time_column).where(_authored_by_condition(column, subject))
-        )
-        actions += [(time_ms, action) for time_ms in times]
+        is_own = _build_author_condition(connection, column, subject)
+        # An import adds thousands of entries at one time.
+        query = select(time_column, func.count()).where(is_own).group_by(time_column)
+        actions += [
+            (time_ms, action if count == 1 else f"{action} ({count:,} times)")
+            for time_ms, count in connection.execute(query)
+        ]
     # The hash chain forbids changing these entries. Erasing the user's key anonymizes them.
     is_own_entry = ACCESS_LOG.c.author.in_(
         [format_pseudonym(person_id) for person_id in subject.ids]
@@ -112,7 +121,7 @@ def _erase_authorship(connection: Connection, subject: DataSubject) -> int:
     return sum(
         connection.execute(
             update(column.table)
-            .where(_authored_by_condition(column, subject))
+            .where(_build_author_condition(connection, column, subject))
             .values({column: ERASED_AUTHOR})
         ).rowcount
         for column, _, _ in _AUTHOR_COLUMNS
@@ -128,8 +137,8 @@ def _count_shared_records(
     ids = set(held_subject.ids)
     accounts = set(held_subject.accounts)
     count = sum(row.account in accounts for row in _iter_authored_notes(connection, vault, subject))
-    is_added_by_user = _authored_by_condition(PAYEES.c.author, subject)
-    is_ended_by_user = _authored_by_condition(PAYEES.c.ended_by, subject)
+    is_added_by_user = _build_author_condition(connection, PAYEES.c.author, subject)
+    is_ended_by_user = _build_author_condition(connection, PAYEES.c.ended_by, subject)
     payee_query = select(PAYEES.c.person).where(is_added_by_user | is_ended_by_user)
     count += sum(person_id in ids for person_id in connection.scalars(payee_query))
     generation_query = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
@@ -141,7 +150,7 @@ def _count_shared_records(
             .select_from(table)
             .join(tables.payments, payments.position == table.c.position)
             .join(tables.accounts, parties.number.in_([payments.payer, payments.payee]))
-            .where(_authored_by_condition(table.c.author, subject))
+            .where(_build_author_condition(connection, table.c.author, subject))
         )
         count += len({position for position, account in disposition_rows if account in accounts})
     return count

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, date, datetime
 from pathlib import Path
@@ -14,7 +15,7 @@ from tallystick.network.wire.genesis import genesis_hash
 from tallystick.services.books.people import erasure
 from tallystick.services.books.people.erasure import SubjectData
 from tallystick.services.books.people.person_scope import ALL_NAMES, NameChoice
-from tallystick.services.books.people.purge import PURGE_DELAY_DAYS
+from tallystick.services.books.people.purge import PURGE_DELAY_DAYS, has_key_traces
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.store.access_log import (
     OPERATOR_AUTHOR,
@@ -31,10 +32,10 @@ from tallystick.services.personal_data.record_kinds import RecordKind
 from tallystick.services.personal_data.vault import PersonId
 from tallystick.services.runtime.books_config import BooksConfig
 
-PURGE_NOTICE: Final = (
-    "traces in the key database's files, and search tokens in earlier backups, remain until the "
-    f"next purge, which is due within {PURGE_DELAY_DAYS} days"
+_SEARCH_NOTICE: Final = (
+    "search tokens in earlier backups can confirm a guessed name until the next purge has ended"
 )
+_KEY_NOTICE: Final = "the deleted keys can be recovered from the key database's files until"
 
 
 class ErasureForbidden(OperationalError):
@@ -53,6 +54,8 @@ class ErasureResult(NamedTuple):
     namesakes: list[str]
     shared_accounts: list[str]
     """The accounts whose keys remain, because others have used them."""
+    traces: list[str]
+    """What remains for now, as the certificate states it."""
 
 
 async def erase_and_certify(
@@ -105,12 +108,23 @@ async def erase_and_certify(
     certificate = replace(
         certificate, erased_at=erased_at, keys=key_count, records=deleted_records, key_ids=key_ids
     )
-    content = sign_erasure_certificate(certificate, *signing_credentials, PURGE_NOTICE)
-    namesakes = _find_namesakes(books, data.subject.identifiers)
+    traces = _describe_traces(books, has_scrub_failed=scrub_error is not None)
+    content = sign_erasure_certificate(certificate, *signing_credentials, "; ".join(traces))
     write_output(file, content, replace=False)
     if scrub_error is not None:
         raise scrub_error
-    return ErasureResult(key_count, deleted_records, namesakes, data.shared.identifiers)
+    namesakes = _find_namesakes(books, data.subject.identifiers)
+    return ErasureResult(key_count, deleted_records, namesakes, data.shared.identifiers, traces)
+
+
+def _describe_traces(books: Books, has_scrub_failed: bool) -> list[str]:
+    if has_scrub_failed:
+        return [f"{_KEY_NOTICE} `personal-data repair` has succeeded", _SEARCH_NOTICE]
+    with suppress(OperationalError):  # the certificate must be written in any case
+        if not has_key_traces(books.keys):
+            return [_SEARCH_NOTICE]
+    deadline = f"the nightly job rewrites them, within {PURGE_DELAY_DAYS + 1} days"
+    return [f"{_KEY_NOTICE} {deadline}", _SEARCH_NOTICE]
 
 
 async def log_access(books: Books, action: str, person: PersonId) -> None:

@@ -51,6 +51,7 @@ from tallystick.services.personal_data.tables import (
     count_shared_records,
     record_erasure_and_unlink,
 )
+from tallystick.services.personal_data.tombstones import add_tombstones
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 EVERYTHING: Final = Viewer("people", everything=True)
@@ -293,6 +294,7 @@ async def erase_subject(
             raise OperationalError(f"nothing was erased: {_OPEN_REVIEW_MESSAGE}")
         if shared.subject.ids:
             _forget_on_shared_accounts(vault, shared, log_ids)
+        leave_tombstones(connection, vault, kinds, erased)
         return delete_records(connection, kinds, erased)
 
     deleted_counts = await books.database.write_durably(delete_unless_held)
@@ -328,6 +330,17 @@ class ScrubFailed(OperationalError):
             " repair` to complete the erasure"
         )
         self.keys, self.records = keys, records
+
+
+def leave_tombstones(
+    connection: Connection, vault: Vault, kinds: Sequence[RecordKind], subject: DataSubject
+) -> None:
+    """Keep what duplicate checks need of the records that `delete_records` is about to delete."""
+    if records := subject.records:
+        adopt_records(connection, subject.ids[0], records)
+    for kind in kinds:
+        if kind.tombstones is not None:
+            add_tombstones(connection, vault, set(kind.tombstones(connection, vault, subject)))
 
 
 def delete_records(

@@ -45,8 +45,9 @@ from tallystick.services.personal_data.payee_entry import (
     build_payee,
     parse_payee_query,
 )
+from tallystick.services.personal_data.payee_subjects import list_subject_identifiers
 from tallystick.services.personal_data.vault import Vault
-from tallystick.services.sql.batches import batched
+from tallystick.services.sql.batches import batched, prefer_index_lookups
 from tallystick.services.sql.changes import Topic, change_rows
 from tallystick.services.sql.session_monitor import is_earlier_release_connected
 
@@ -238,6 +239,7 @@ async def add_payees(
         return AddPayeesResult(wrong=tuple(conflicts[: payees.CONFLICTS_MAX]))
 
     def store_payees(connection: Connection) -> AddPayeesResult:
+        prefer_index_lookups(connection)
         _check_gateway_scope(connection, bank, gateway_scope)
         new_payees = [payee for _, payee in indexed_payees]
         author = conceal_principal(vault, viewer.name)
@@ -245,7 +247,7 @@ async def add_payees(
         if has_customers:
             _begin_customer_import(connection, bank)
         with (
-            extend_freezes(connection, vault, bank)
+            extend_freezes(connection, vault, bank, list_subject_identifiers(bank, new_payees))
             if has_customers and not check
             else nullcontext()
         ):

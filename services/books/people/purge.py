@@ -16,7 +16,7 @@ from tallystick.common.time_units import DAY_MS
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.personal_data import search_secrets
 from tallystick.services.personal_data.job_state import JobState, lock_jobs
-from tallystick.services.personal_data.person_keys import PEOPLE
+from tallystick.services.personal_data.person_keys import PEOPLE, SCRUBS_DUE
 from tallystick.services.personal_data.record_kinds import After, RecordKind
 from tallystick.services.personal_data.vault import KEY_CACHE_S, Vault
 
@@ -35,6 +35,8 @@ class _Rotation(NamedTuple):
 
 
 _DUE_MS: Final = JobState("purge due", int)
+SCRUB_DUE_MS: Final = JobState("scrub due", int)
+"""Separate, because a rotation can take weeks and must not delay the scrub of later erasures."""
 _ROTATION: Final = JobState("rotation", _Rotation)
 _USED_SECRETS: Final = JobState("search secrets", set[bytes])
 """The ids of the secrets from which the store's tokens may be derived."""
@@ -42,11 +44,12 @@ _USED_SECRETS: Final = JobState("search secrets", set[bytes])
 
 def schedule_purge(connection: Connection, now_ms: int) -> None:
     """Make a purge due after `PURGE_DELAY_DAYS`, unless one is due earlier."""
-    _DUE_MS.write_if_absent(connection, now_ms + PURGE_DELAY_DAYS * DAY_MS)
+    for deadline in (_DUE_MS, SCRUB_DUE_MS):
+        deadline.write_if_absent(connection, now_ms + PURGE_DELAY_DAYS * DAY_MS)
 
 
 def read_purge_due_ms(connection: Connection) -> int | None:
-    """Return when the next purge is due, which is 0 if one is unfinished."""
+    """Return when the next rotation is due, which is 0 if one is unfinished."""
     return 0 if _ROTATION.read(connection) else _DUE_MS.read(connection)
 
 
@@ -56,20 +59,46 @@ def is_scrub_quick(vault: Vault) -> bool:
     return vault.keys.read(lambda keys: keys.scalar(query)) is None
 
 
+def has_key_traces(vault: Vault) -> bool:
+    """Return whether deleted keys may still be in the key database's files."""
+    return vault.keys.read(lambda keys: keys.scalar(select(SCRUBS_DUE).limit(1))) is not None
+
+
 async def scrub_unless_deferred(books: Books) -> None:
-    """Scrub the key database, unless it is large and a purge will do so."""
-    is_scheduled = await books.database.write(read_purge_due_ms) is not None
-    if not is_scheduled or await asyncio.to_thread(is_scrub_quick, books.keys):
+    """Scrub the key database, unless it is large and the nightly job will do so."""
+    if await books.database.write(SCRUB_DUE_MS.read) is None:
         await asyncio.to_thread(books.keys.scrub)
+    elif await asyncio.to_thread(is_scrub_quick, books.keys):
+        await scrub_keys(books)
+
+
+async def scrub_keys(books: Books) -> None:
+    """Scrub the key database now. Payments wait meanwhile."""
+    await asyncio.to_thread(books.keys.scrub)
+    await books.database.write(SCRUB_DUE_MS.clear)
 
 
 async def purge_traces(
     books: Books, kinds: Sequence[RecordKind], should_stop: Callable[[], bool] = bool
 ) -> None:
-    """Run or continue a purge. `kinds` must be all kinds."""
+    """Remove the traces of every erasure so far. `kinds` must be all kinds."""
+    await scrub_keys(books)
+    # An unfinished rotation has also indexed the people who were erased since it began.
+    if await books.database.write(_DUE_MS.read) is not None:
+        await books.database.write_durably(_abandon_rotation)
+    await rotate_search_secret(books, kinds, should_stop)
+
+
+def _abandon_rotation(connection: Connection) -> None:
+    lock_jobs(connection)
+    _ROTATION.clear(connection)
+
+
+async def rotate_search_secret(
+    books: Books, kinds: Sequence[RecordKind], should_stop: Callable[[], bool]
+) -> None:
+    """Begin or continue a rotation, while payments continue. `kinds` must be all kinds."""
     database, vault = books.database, books.keys
-    if await database.write(_ROTATION.read) is None:
-        await asyncio.to_thread(vault.scrub)
     secret_id = await database.write_durably(_begin_rotation, vault)
     await asyncio.sleep(WRITER_WAIT_S)
     started_s = time.monotonic()

@@ -1,6 +1,6 @@
 """Finds the accounts that a confirmed hit freezes, and whether they are frozen."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import lru_cache
@@ -12,12 +12,13 @@ from tallystick.common.errors import require_present
 from tallystick.contracts.aml.profile import STOPS_DEBITS
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.compliance.restrictions import list_active_restrictions
-from tallystick.services.compliance.screening.freeze_scope import list_covered_ledger_accounts
+from tallystick.services.compliance.screening.freeze_scope import (
+    find_affected_freezes,
+    list_covered_ledger_accounts,
+)
 from tallystick.services.compliance.screening.hits import (
-    ANY_ACCOUNT,
     Hit,
     has_bank,
-    list_uncleared_hits,
     load_hits,
 )
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
@@ -31,6 +32,7 @@ from tallystick.services.database.tables.screening import HITS
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.batches import batched
 from tallystick.services.sql.changes import Topic, announce, change_rows
 
 IS_DUE: Final = HITS.c.freeze_state.in_(("due", "lift"))
@@ -117,11 +119,17 @@ def list_due_freezes(connection: Connection, vault: Vault, bank: int) -> list[Hi
 
 
 @contextmanager
-def extend_freezes(connection: Connection, vault: Vault, bank: int) -> Iterator[None]:
-    """Make the freezes due to which the enclosed change of the directory adds a ledger account."""
+def extend_freezes(
+    connection: Connection, vault: Vault, bank: int, marks: Collection[str]
+) -> Iterator[None]:
+    """Make the freezes due to which the enclosed change of the directory adds a ledger account.
+
+    `marks` identify all customers and accounts in the new entries.
+    """
     scopes = [
         (hit, list_covered_ledger_accounts(connection, vault, bank, hit))
-        for hit in list_uncleared_hits(connection, vault, bank, {ANY_ACCOUNT})
+        for ids in batched(find_affected_freezes(connection, vault, bank, marks))
+        for hit in load_hits(connection, vault, bank, ids)
     ]
     yield
     for hit, covered in scopes:

@@ -13,7 +13,7 @@ from sqlalchemy import Connection, select
 from tallystick.services.compliance.screening.hits import ANY_ACCOUNT, Hit
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.personal_data.account_links import LinkedIds
-from tallystick.services.personal_data.holdings import HoldingGraph
+from tallystick.services.personal_data.holdings import HoldingGraph, read_customer_holdings
 from tallystick.services.personal_data.person_keys import ID_BYTES, KEY_LIST
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched
@@ -21,7 +21,7 @@ from tallystick.services.sql.batches import batched
 CLOCK_SKEW_MS: Final = 60_000
 """How far the clock of a server that withdraws a holding may be behind that of the freeze."""
 
-_HITS: Final = select(*HITS.c["bank", "person", "found_ms", "account", "state"]).where(
+_HITS: Final = select(*HITS.c["id", "bank", "person", "found_ms", "account", "state"]).where(
     HITS.c.person.in_(KEY_LIST)
 )
 
@@ -49,6 +49,21 @@ def find_freeze_subjects(
     return {
         key: own_ids.union(*(subjects.get(id_, ()) for id_ in own_ids))
         for key, own_ids in linked.items()
+    }
+
+
+def find_affected_freezes(
+    connection: Connection, vault: Vault, bank: int, marks: Collection[str]
+) -> set[bytes]:
+    """Return the ids of the freezes that entries with these customers and accounts could widen."""
+    ids = set[bytes]().union(*vault.find_linked_ids(marks).values())
+    ids.update([row.account for row in read_customer_holdings(connection, ids)])
+    ids.update(*vault.find_linked_ids(ids).values())
+    return {
+        row.id
+        for batch in batched(ids)
+        for row in connection.execute(_HITS, {"keys": batch})
+        if row.account == ANY_ACCOUNT and row.state != "cleared" and row.bank == bank
     }
 
 

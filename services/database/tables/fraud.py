@@ -67,6 +67,7 @@ VERDICTS: Final = Table(
 
 `house` is the payer's bank or `SUPERVISOR`.
 """
+Index("fraud_verdicts_author", VERDICTS.c.author)
 Index("fraud_verdicts_said", VERDICTS.c.house, VERDICTS.c.said_ms)
 
 VERDICT_HISTORY: Final = Table(
@@ -80,6 +81,7 @@ VERDICT_HISTORY: Final = Table(
     Column("said_ms", Number, nullable=False),
 )
 """Superseded rows of `VERDICTS`, ordered by `number`. Training ignores them."""
+Index("fraud_verdict_history_author", VERDICT_HISTORY.c.author)
 Index(
     "fraud_verdict_history_of",
     VERDICT_HISTORY.c.position,

@@ -16,6 +16,7 @@ from tallystick.services.iso.interbank.message_validation import build_rejection
 from tallystick.services.iso.messages.message_ids import get_uetr
 from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
 from tallystick.services.iso.store import interbank_store
+from tallystick.services.iso.store.erased_transactions import find_erased_transactions
 from tallystick.services.iso.store.interbank_store import Key, Side, State
 from tallystick.services.iso.store.message_index import find_payments_with_uetr
 from tallystick.services.personal_data.vault import Vault
@@ -37,12 +38,14 @@ def reject_repeated_transactions(
 
     The payer's gateway cannot detect them if an earlier release paid and its store was then lost.
     """
-    stored = find_payments_with_uetr(connection, vault, PASSED, [item[1] for item in payments])
+    messages = [message for _, message in payments]
+    stored = find_payments_with_uetr(connection, vault, PASSED, messages)
     used_uetrs = {
         derive_transaction_uetr(message.content)
         for key, message in (stored or {}).items()
         if interbank_store.decode_key(key).bank == sender
     }
+    used_uetrs.update(find_erased_transactions(connection, vault, messages, sender))
     reason = ("", NOT_INDEXED) if stored is None else ("AM05", REPEATED_TRANSACTION)
     return {
         item.payment: build_rejection(item.payment, *reason)

@@ -13,7 +13,7 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.proofs.uetr_ids import derive_payment_id, parse_uetr_id
 from tallystick.services.database.tables.gateway import MESSAGES, State
 from tallystick.services.iso.messages.file_rejection import FileRejection
-from tallystick.services.iso.messages.message_ids import derive_message_key
+from tallystick.services.iso.messages.message_ids import derive_message_key, get_uetr
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
 from tallystick.services.iso.payment.declared_forms import DeclaredForms
@@ -24,6 +24,7 @@ from tallystick.services.iso.status.claims import (
     Claimant,
     DeclaredFacts,
     MustClaim,
+    check_erased_claim,
     choose_claim,
     find_claim,
     get_form,
@@ -40,6 +41,7 @@ from tallystick.services.iso.status.lookups import (
     Unused,
 )
 from tallystick.services.iso.status.markers import Claim, TransactionClaim
+from tallystick.services.iso.store.erased_transactions import find_erased_transactions
 from tallystick.services.iso.store.message_index import find_payments_with_uetr
 from tallystick.services.iso.store.message_store import decrypt_intact_rows, find_messages
 from tallystick.services.personal_data.vault import Vault
@@ -95,7 +97,8 @@ class TransactionClaims:
         ids = self.list_ids([*payments, *rivals]) if has_history else set()
         lookups = {**lookups, **await self.duplicate_check.look_up(list(ids - lookups.keys()))}
         contested_ids = {_derive_claim_id(message, row.key) for row, message in rivals}
-        claims: dict[int, Claim | Verdict] = {}
+        claims: dict[int, Claim | Verdict] = {**await self._hold_erased_copies(payments)}
+        payments = [item for item in payments if item[0].number not in claims]
         facts: dict[int, DeclaredFacts] = {}
         unclaimed = []
         for payment in payments:
@@ -123,6 +126,20 @@ class TransactionClaims:
             if has_history and isinstance(claim := claims.get(row.number), Claim):
                 claims[row.number] = verify_claim(claim, message, facts[row.number])
         return claims
+
+    async def _hold_erased_copies(self, payments: Sequence[PaymentWithRow]) -> dict[int, Verdict]:
+        """Return PDNG for each payment that may repeat an erased one which made no claim."""
+        messages = {row.number: message for row, message in payments if lacks_uetr(message)}
+        if not messages:
+            return {}
+        erased = await self.database.read(find_erased_transactions, self.vault, messages.values())
+        claims = await self.find_claims(list(erased)) if erased else {}
+        verdicts = {uetr: check_erased_claim(claim, uetr) for uetr, claim in claims.items()}
+        return {
+            number: verdict
+            for number, message in messages.items()
+            if (verdict := verdicts.get(get_uetr(message) or ""))
+        }
 
     def _build_facts(
         self, payment: PaymentWithRow, declared: str, lookups: Lookups, has_other_form: bool

@@ -59,6 +59,14 @@ _CLAIM_OUTDATED: Final = Verdict(
     is_waiting=True,
     is_unverifiable=True,
 )
+_ORIGINAL_ERASED: Final = Verdict(
+    PENDING,
+    None,
+    "Do not pay again: an erased payment had this TxId and a UETR. Resend it with that UETR, or have "
+    "an operator run `tallystick iso resolve`.",
+    is_waiting=True,
+    is_unverifiable=True,
+)
 
 
 class Standing(Enum):
@@ -127,6 +135,15 @@ def find_claim(
         is_unknown = isinstance(declared.derived, Unknown)
         return get_id_status(declared.derived) if is_unknown else Claim(derived_uetr, b"")
     return None if get_form(message) == declared.form else MustClaim()
+
+
+def check_erased_claim(claim: Claim | Verdict | None, derived_uetr: str) -> Verdict | None:
+    """Return PDNG for a message without a UETR whose `TxId` an erased payment had, unless the claim
+    assigns that `TxId` to a payment with a UETR.
+    """
+    if isinstance(claim, Verdict):
+        return claim
+    return _ORIGINAL_ERASED if claim is None or claim.uetr == derived_uetr else None
 
 
 def verify_claim(claim: Claim, message: Message, declared: DeclaredFacts) -> Claim | Verdict:

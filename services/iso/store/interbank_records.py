@@ -11,6 +11,7 @@ from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.interbank.envelope import Notice
 from tallystick.services.iso.messages.data_subjects import attribute_record
 from tallystick.services.iso.store import interbank_store
+from tallystick.services.iso.store.erased_transactions import iter_received_tombstones
 from tallystick.services.iso.store.interbank_store import KIND, PURPOSE, Side
 from tallystick.services.iso.store.stored_messages import decode_content
 from tallystick.services.iso.store.subject_reassignment import find_new_subjects
@@ -81,5 +82,9 @@ def _reassign_records(connection: Connection, vault: Vault, separation: Separati
 
 
 PASSED_RECORDS: Final = RecordKind(
-    "messages between banks", _list_records, _erase_records, reassign=_reassign_records
+    "messages between banks",
+    _list_records,
+    _erase_records,
+    reassign=_reassign_records,
+    tombstones=iter_received_tombstones,
 )

@@ -1,8 +1,8 @@
 """Handles personal data in the gateway's stored messages: lists or erases a person's messages, and
 reassigns messages that were attributed to the wrong person.
 
-The ledger and the books service keep payment ids permanently, so erasing a message cannot cause its
-payment to be made again.
+The ledger and the books service keep payment ids permanently, and `erased_transactions` keeps
+`TxId`s, so erasing a message cannot cause its payment to be made again.
 """
 
 from collections.abc import Iterator, Sequence
@@ -17,6 +17,7 @@ from tallystick.services.database.store.approvals import load_approvals_by_id, s
 from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES, State
 from tallystick.services.iso.messages.data_subjects import attribute_record
 from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.erased_transactions import iter_sent_tombstones
 from tallystick.services.iso.store.limit_usage import preserve_usage
 from tallystick.services.iso.store.message_index import has_stale_tokens, recompute_search_tokens
 from tallystick.services.iso.store.message_numbers import get_row_number
@@ -129,5 +130,6 @@ GATEWAY_RECORDS: Final = RecordKind(
     recompute_search_tokens,
     reassign=_reassign_messages,
     is_stale=has_stale_tokens,
+    tombstones=iter_sent_tombstones,
 )
 """Also maintains the search tokens of interbank messages."""

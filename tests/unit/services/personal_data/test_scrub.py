@@ -133,6 +133,15 @@ def test_open_snapshot_blocks_scrub_until_it_ends(server, postgres):
     assert count_in_table_files(server, database, secrets) == 0
 
 
+def test_scrub_completes_more_erasures_than_a_statement_has_parameters(postgres):
+    vault, _, _ = postgres
+    vault.initialize()
+    requests = text("INSERT INTO key_scrubs_due SELECT int4send(generate_series(1, 33000))")
+    vault.keys.write(lambda keys: keys.execute(requests))
+    vault.scrub()
+    assert vault.keys.read(lambda keys: keys.scalar(select(person_keys.SCRUBS_DUE))) is None
+
+
 def test_scrub_check_fails_for_non_owner_role(server, postgres):
     vault, url, database = postgres
     vault.initialize()

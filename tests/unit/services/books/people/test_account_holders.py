@@ -40,6 +40,7 @@ from tallystick.services.compliance.cases.freezes import (
     list_accounts_to_freeze,
     list_due_freezes,
 )
+from tallystick.services.compliance.screening.freeze_scope import find_affected_freezes
 from tallystick.services.compliance.screening.hits import FROZEN_CUSTOMER, list_uncleared_hits
 from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
@@ -57,6 +58,7 @@ from tallystick.services.personal_data.holdings import (
     ACCOUNTS_PER_CUSTOMER_MAX,
     HOLDERS_PER_ACCOUNT_MAX,
 )
+from tallystick.services.personal_data.identifiers import customer_identifier, iban_identifier
 from tallystick.services.personal_data.name_index import (
     has_unindexed_names,
     index_names,
@@ -206,6 +208,19 @@ def test_account_freeze_extends_to_its_first_holder_unless_it_is_joint(staff):
     staff.import_rows(holder("Bo", joint), holder("Cy", joint), holder("Cy", private))
     staff.import_rows(holder("Di", sole), holder("Di", newcomers), additional=True)
     assert [*filter(staff.is_frozen, ibans)] == [sole, second, joint]
+
+
+def test_import_reads_only_the_freezes_that_it_could_widen(staff, bank):
+    def count_freezes(mark: str) -> int:
+        return len(staff.run(bank.database.read(find_affected_freezes, bank.vault, ALDER, [mark])))
+
+    frozen, other = new_ibans(2)
+    staff.pay("Anyone", frozen)
+    staff.freeze(frozen)
+    assert [count_freezes(iban_identifier(iban)) for iban in (frozen, other)] == [1, 0]
+    staff.import_rows(holder("Ulf", frozen), holder("Ute", other))
+    customers = (customer_identifier(ALDER, number) for number in ("K-Ulf", "K-Ute"))
+    assert list(map(count_freezes, customers)) == [1, 0]
 
 
 def test_freeze_reaches_ledger_accounts_but_never_the_pooled_one(staff, bank):

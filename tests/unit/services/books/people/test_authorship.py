@@ -74,7 +74,8 @@ async def test_authors_are_pseudonymized_and_erased_with_user(authored_records, 
     [clerk] = vault.search_persons("anna.clerk")
     subject_records = await load_subject_data(books, KINDS, clerk)
     actions = [record.fields["action"] for record in subject_records.records["authorship"]]
-    assert len([action for action in actions if action != "access log: decision"]) == 6
+    assert len([action for action in actions if action != "access log: decision"]) == 5
+    assert "added a payee (2 times)" in actions
     await erase_subject(books, KINDS, subject_records.subject)
     assert await authors() == ["(erased)"] * 6
 

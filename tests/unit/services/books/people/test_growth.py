@@ -87,6 +87,8 @@ async def measure_operations(bank, measure, number: int) -> dict[str, int]:
     subject = (await load_subject_data(books, KINDS, person)).subject
     bank.vault.get_or_create_person(ANYBODY)
     bank.vault.set_legal_hold(*bank.vault.search_persons(build_party(1)[1]), "court", 1)
+    employee = bank.vault.get_or_create_person(f"user:{number}")
+    author = (await load_subject_data(books, KINDS, employee)).subject
     operations = {
         "search": books.run_query(search_customers, bank.officer, name),
         "page": books.run_query(load_customer_file, bank.officer, person, (END_MS, 0), 0),
@@ -95,6 +97,8 @@ async def measure_operations(bank, measure, number: int) -> dict[str, int]:
         "export": load_subject_data(books, KINDS, person),
         "retention": bank.database.read(find_active_ids, subject.ids, END_MS),
         "erasure": erase_subject(books, KINDS, subject),
+        "employee's export": load_subject_data(books, KINDS, employee),
+        "employee's erasure": erase_subject(books, KINDS, author),
         "command": prepare_databases(books),
         "start": check_keys_at_startup(books),
     }

@@ -15,6 +15,7 @@ from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.books.app import nightly_job
 from tallystick.services.books.backup.key_reconciliation import check_key_consistency
 from tallystick.services.books.people import purge, retention_rules
+from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.books.people.payee_directory import add_payees
 from tallystick.services.books.people.retention import GRACE_MS, RetentionRun
 from tallystick.services.books.people.retention_rules import Obstacle
@@ -28,6 +29,7 @@ from tallystick.services.iso.store.outbox_store import OutboxEntry, add_entries
 from tallystick.services.personal_data.identifiers import iban_identifier, ledger_account_identifier
 from tests.books.hub_customers import BAKER, ERIKA, MAX, make_order, open_hub_bank
 from tests.books.ledgers import ALDER
+from tests.books.purges import purge_now
 from tests.unit.network.iso20022 import samples
 
 YEAR_MS = 367 * DAY_MS
@@ -192,6 +194,24 @@ async def test_purge_waits_until_due_and_resumes_with_the_same_secret(bank, monk
     await nightly_job.run_nightly_job(bank.books, KINDS, None, due_ms)
     assert (bank.vault.get_search_secrets(), scrub.call_count) == ((new_secret,), 1)
     assert await bank.database.read(purge.read_purge_due_ms) is None
+
+
+@pytest.mark.parametrize("is_manual", [False, True])
+async def test_unfinished_purge_does_not_skip_a_later_erasure(bank, monkeypatch, is_manual):
+    monkeypatch.setattr(purge, "WRITER_WAIT_S", 0)
+    monkeypatch.setattr(purge, "PROMPT_SCRUB_KEYS_MAX", 0)
+    await purge_now(bank.books, should_stop=lambda: True)
+    data = await load_subject_data(bank.books, KINDS, *bank.vault.search_persons(ERIKA[1]))
+    await erase_subject(bank.books, KINDS, data.subject)
+    assert purge.has_key_traces(bank.vault)
+    if is_manual:
+        secrets = set(bank.vault.get_search_secrets())
+        await purge_now(bank.books)
+        assert secrets.isdisjoint(bank.vault.get_search_secrets())
+    else:
+        due_ms = unix_ms() + purge.PURGE_DELAY_DAYS * DAY_MS
+        await nightly_job.run_nightly_job(bank.books, KINDS, None, due_ms)
+    assert not purge.has_key_traces(bank.vault)
 
 
 async def test_job_starts_once_a_night_and_its_failure_raises_an_alert(bank, monkeypatch):

@@ -35,6 +35,7 @@ from tests.unit.network.iso20022.samples import (
 )
 from tests.unit.services.iso.delivery.gateways import make_outbound_payment, open_gateways
 from tests.unit.services.iso.statements import NOW, WRITER
+from tests.unit.services.iso.store.personal_records import erase_person
 
 
 def make_message(name: str = "pacs.008.001.08", uetr: str | None = None):
@@ -102,12 +103,15 @@ async def test_payee_refuses_payment_that_it_has_received_with_a_uetr(
         assert not (await send_payment(fake_ledger, alder, make_message())).is_final
         await MessageIndexer(birch.database, birch.vault).index_missing()
         assert (await send_payment(fake_ledger, alder, make_message())).code == "AM05"
+        await erase_person(birch, "Boulangerie Petit")
+        assert (await send_payment(fake_ledger, alder, make_message())).code == "AM05"
         assert isinstance(await send_payment(fake_ledger, cedar, make_message()), bytes)
     lines = [json.loads(line) for line in log_output.getvalue().splitlines()]
     derived_uetr = get_uetr(make_message())
     assert [(line["event"], line["uetr"], line.get("reason")) for line in lines] == [
         ("incoming message accepted", UETR, None),
         ("incoming message deferred", derived_uetr, ""),
+        ("incoming message rejected", derived_uetr, "AM05"),
         ("incoming message rejected", derived_uetr, "AM05"),
         ("incoming message accepted", derived_uetr, None),
     ]

@@ -2,8 +2,13 @@
 
 import sqlite3
 from contextlib import closing
+from types import SimpleNamespace
 
+from tallystick.services.books.people.erasure import erase_subject
+from tallystick.services.iso.store.interbank_records import PASSED_RECORDS
+from tallystick.services.iso.store.personal_records import GATEWAY_RECORDS
 from tallystick.services.iso.store.stored_messages import ANSWER_PURPOSE, PURPOSE, split_subject_ids
+from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.unit.network.iso20022.samples import sample_document
 
 NAME = "Erika Mustermann"
@@ -24,3 +29,10 @@ def read_encrypted_records(gateway):
 
 def decrypt_records(gateway, records) -> bytes:
     return b"".join(filter(None, gateway.vault.decrypt_many(records)))
+
+
+async def erase_person(gateway, identifier: str) -> None:
+    (person,) = gateway.vault.search_persons(identifier)
+    books = SimpleNamespace(keys=gateway.vault, database=gateway.database)
+    subject = DataSubject(*gateway.vault.get_ids_and_identifiers(person))
+    await erase_subject(books, [GATEWAY_RECORDS, PASSED_RECORDS], subject)

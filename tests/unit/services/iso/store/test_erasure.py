@@ -5,20 +5,33 @@ that names them.
 from types import SimpleNamespace
 
 import pytest
+from sqlalchemy import delete
 
-from tallystick.services.books.people.erasure import erase_subject
 from tallystick.services.iso.delivery.responses import Reply
+from tallystick.services.iso.messages.message_ids import derive_message_key
+from tallystick.services.iso.payment.declared_forms import DeclaredForms
+from tallystick.services.iso.payment.transaction_claims import TransactionClaims
+from tallystick.services.iso.status.claims import build_claim
 from tallystick.services.iso.store import message_store
-from tallystick.services.iso.store.personal_records import GATEWAY_RECORDS
-from tallystick.services.personal_data.record_kinds import DataSubject
+from tallystick.services.personal_data.person_keys import ERASURES
+from tallystick.services.personal_data.tables import ERASED
 from tallystick.services.sql.connections import open_database
-from tests.unit.network.iso20022.samples import IBAN, UETR, account_xml, party_xml, sample_document
-from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
+from tests.unit.network.iso20022.samples import (
+    IBAN,
+    UETR,
+    account_xml,
+    parse_single_message,
+    party_xml,
+    sample_document,
+    to_sepa,
+)
+from tests.unit.services.iso.harness import UnusedIds, make_uetrs, payment_xml, running_gateway
 from tests.unit.services.iso.store.personal_records import (
     NAME,
     REASON_WITH_NAME,
     SUBJECT_PAYMENT,
     decrypt_records,
+    erase_person,
     read_encrypted_records,
 )
 
@@ -49,16 +62,6 @@ async def gateway(tmp_path):
     await database.close()
 
 
-async def forget(gateway, identifier: str) -> None:
-    (person,) = gateway.vault.search_persons(identifier)
-    books = SimpleNamespace(keys=gateway.vault, database=gateway.database)
-    await erase_subject(
-        books,
-        [GATEWAY_RECORDS],
-        DataSubject(*gateway.vault.get_ids_and_identifiers(person)),
-    )
-
-
 @pytest.mark.control(
     "GDPR 17",
     "after erasure, no ISO 20022 message, response or report that names the data subject can be decrypted",
@@ -79,7 +82,7 @@ async def test_erased_subject_cannot_be_decrypted_from_backup(gateway, files):
     old_records = read_encrypted_records(gateway)
     assert NAME.encode() in decrypt_records(gateway, old_records)
 
-    await forget(gateway, NAME)
+    await erase_person(gateway, NAME)
     assert NAME.encode() not in decrypt_records(gateway, old_records)
     assert "Müller".encode() in decrypt_records(gateway, old_records), (
         "another customer's payment stays"
@@ -98,7 +101,7 @@ async def test_ultimate_debtor_is_not_merged_with_person_of_same_name(gateway):
         SUBJECT_PAYMENT, on_behalf.replace("<Dbtr>", party_xml("UltmtDbtr", NAME) + "<Dbtr>")
     )
     assert len(gateway.vault.search_persons(NAME)) == 2
-    await forget(gateway, f"name:{NAME}")
+    await erase_person(gateway, f"name:{NAME}")
     assert gateway.vault.search_persons(NAME) == gateway.vault.search_persons(IBAN) != []
     assert b"UltmtDbtr" not in decrypt_records(gateway, read_encrypted_records(gateway))
 
@@ -124,7 +127,7 @@ async def test_hub_is_told_of_each_response_that_an_erasure_removes(gateway):
     rows = await gateway.database.read(message_store.read_due_messages, gateway.now_ms, 500)
     await gateway.answers.send_final_replies([Reply(rows[-1], "RPRT", "report", NAME.encode())])
     await gateway.answers.publish_unstored({"rejection": NAME.encode()})
-    await forget(gateway, NAME)
+    await erase_person(gateway, NAME)
     await gateway.outbox.fetch("out", 10)
     notices = (await gateway.outbox.fetch("out", 10)).values()
     for name, notice in zip((b">report<", b">rejection<"), notices, strict=True):
@@ -139,8 +142,47 @@ async def test_hub_is_told_of_each_unpaid_order_that_an_erasure_removes(gateway)
     gateway.outbox.folder = None
     await gateway.take(*FILES["her orders"])
     rows = await gateway.database.read(message_store.read_due_messages, gateway.now_ms, 500)
-    await forget(gateway, NAME)
+    await erase_person(gateway, NAME)
     await gateway.outbox.fetch("out", 10)
     notices = (await gateway.outbox.fetch("out", 10)).values()
     assert len(notices) == 2
     assert all(row.key[16:].hex().encode() in b"".join(notices) for row in rows[:2])
+
+
+class RecordedMarkers(UnusedIds):
+    def __init__(self) -> None:
+        self.uses = {}
+
+    async def look_up(self, ids):
+        return {id_: self.uses.get(id_, use) for id_, use in (await super().look_up(ids)).items()}
+
+    async def reserve_unused_ids(self, markers):
+        self.uses = await super().reserve_unused_ids(markers) | self.uses
+        return await self.look_up([marker.id for marker in markers])
+
+
+@pytest.mark.parametrize(("form", "restored"), [("any", "store"), ("txid", "keys")])
+async def test_erased_payment_without_a_claim_is_not_paid_again(gateway, form, restored):
+    ledger, wallet = RecordedMarkers(), SimpleNamespace(now_ms=lambda: 1)
+    forms = DeclaredForms(form, ledger, ledger, 0)
+    claims = TransactionClaims(wallet, ledger, ledger, gateway.database, gateway.vault, forms)
+
+    async def claim(text: str):
+        message = parse_single_message(text)
+        row = SimpleNamespace(number=1, key=derive_message_key(message), came_ms=0, signed=None)
+        return (await claims.claim([(row, message)])).get(1)
+
+    original, resend = (to_sepa(SUBJECT_PAYMENT, "T-1", uetr) for uetr in (UETR, None))
+    await gateway.take(original)
+    await gateway.process_due()
+    await erase_person(gateway, NAME)
+    if restored == "store":
+        await gateway.database.write(lambda store: store.execute(delete(ERASED)).rowcount)
+    else:
+        gateway.vault.keys.write(lambda keys: keys.execute(delete(ERASURES)))
+    verdict = await claim(resend)
+    assert (verdict.status, verdict.is_unverifiable) == ("PDNG", True)
+    unrelated = to_sepa(SUBJECT_PAYMENT, "T-2", None)
+    assert await claim(unrelated) in (None, build_claim(parse_single_message(unrelated)))
+    expected = build_claim(parse_single_message(original))
+    assert [await claim(original), await claim(resend)] == [expected, expected]
