@@ -78,7 +78,8 @@ def run_passing_seeds(engine: Engine, seeds: range) -> list[Result]:
     return results
 
 
-@pytest.mark.parametrize(("engine", "seed"), [("pbft", 36), ("raft", 1)])  # seed 36 has twins
+# Seed 36 has twins. Seed 3 elects two leaders if the quorum is too small.
+@pytest.mark.parametrize(("engine", "seed"), [("pbft", 36), ("raft", 1), ("raft", 3)])
 def test_invariants_hold_for_sampled_seeds(engine: Engine, seed: int) -> None:
     (result,) = run_passing_seeds(engine, range(seed, seed + 1))
     assert "final" in result.answers
