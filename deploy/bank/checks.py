@@ -74,7 +74,7 @@ from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import Refused
 from tallystick.server.process.credential_expiry import CredentialKind, read_expiry
 from tallystick.services.compliance.screening.policy import Policy
-from tallystick.services.compliance.screening.signed_log import read_policy
+from tallystick.services.compliance.screening.signed_log import find_trust_error, read_policy
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.fraud.config import load_config as load_fraud
 from tallystick.services.fraud.config import query_books
@@ -327,15 +327,16 @@ class BankChecks:
         if (state := self._ledger_state) is None:
             return
         config, bank = load_fraud(self._folder.fraud_config), state.account.participant
-
-        async def read_log(books: Books) -> tuple[Policy, list[str]]:
-            read = books.database.read
-            return await read(read_policy, bank), await read(describe_proposals, bank)
-
-        policy, proposals = query_books(config, read_log)
-        yield from check_staff(state, policy, self._settings, self._setup)
         pin = config.screening_log.get(str(bank), "")
-        if error := policy.find_trust_error(pin):
+
+        async def read_log(books: Books) -> tuple[Policy, list[str], str]:
+            read = books.database.read
+            error = await read(find_trust_error, bank, pin)
+            return await read(read_policy, bank), await read(describe_proposals, bank), error
+
+        policy, proposals, error = query_books(config, read_log)
+        yield from check_staff(state, policy, self._settings, self._setup)
+        if error:
             message = f"The screening log is not trusted, because {error}."
             yield (SEND, SCREEN), error_finding("four eyes", message, self._setup)
         elif pin != next(reversed(policy.pins), ""):

@@ -4,6 +4,7 @@ It runs last, when the ledger has the reviewers of `bank.toml`, which takes the 
 """
 
 from collections.abc import Sequence
+from functools import partial
 from os import urandom
 from typing import Final
 
@@ -14,7 +15,7 @@ from tallystick.deploy.bank.setup_context import Change, SetupContext, write_fil
 from tallystick.deploy.bank.store_setup import Store
 from tallystick.deploy.settings_edits import apply_edits, read_text_and_values
 from tallystick.services.compliance.screening import releases, signed_log
-from tallystick.services.compliance.screening.hits import load_hits
+from tallystick.services.compliance.screening.hits import iter_cleared_pages, load_hits
 from tallystick.services.compliance.screening.lists import list_versions
 from tallystick.services.compliance.screening.policy import (
     Acceptance,
@@ -46,7 +47,7 @@ async def plan_signed_screening(store: Store) -> list[Change]:
     if not (settings.four_eyes or policy.is_enforced or pin):
         return []
     description = ""
-    if _is_lost(policy, pin, reviewers):
+    if await store.read(partial(_is_lost, pin=pin, reviewers=reviewers), bool(pin)):
         description = (
             "Replace the screening log, which is lost, outdated or altered. This reopens every "
             "cleared hit, and no payment is clear until two reviewers accept the new log."
@@ -97,14 +98,16 @@ def update_log(
 ) -> str:
     """Make or propose the missing changes, and return the entry to pin."""
     policy = signed_log.lock_policy(connection, bank)
-    is_lost = _is_lost(policy, pin, reviewers)
+    is_lost = _is_lost(connection, bank, pin, reviewers)
     if is_lost or (settings.four_eyes and not policy.is_enforced):
         lists = {
             version.name: sorted(collect_marks(read_entries(connection, version)))
             for version in list_versions(connection, bank)
         }
-        hits, payments = releases.load_decisions(connection, bank)
-        clearances = map(releases.build_clearance, load_hits(connection, vault, bank, hits))
+        pages = iter_cleared_pages(connection, bank)
+        hits = (hit for page in pages for hit in load_hits(connection, vault, bank, page))
+        clearances = map(releases.build_clearance, hits)
+        payments = releases.load_payment_releases(connection, bank)
         decisions = {item.sentence: item.content_hash for item in (*clearances, *payments)}
         first_settings = replace(settings, four_eyes=True, removal_allowance=0)
         start = Start(reviewers, first_settings, lists, decisions, urandom(16))
@@ -128,10 +131,12 @@ def update_log(
     return next(reversed(signed_log.read_policy(connection, bank).pins), "")
 
 
-def _is_lost(policy: Policy, pin: str, reviewers: dict[str, bytes]) -> bool:
+def _is_lost(connection: Connection, bank: int, pin: str, reviewers: dict[str, bytes]) -> bool:
+    policy = signed_log.read_policy(connection, bank)
+    read = signed_log.build_entry_reader(connection, bank)
     if pin and policy.replaces == pin:
-        return policy.has_other_signer(reviewers.values())
-    return bool(policy.find_trust_error(pin, reviewers.values()))
+        return policy.has_other_signer(read, reviewers.values())
+    return bool(policy.find_trust_error(read, pin, reviewers.values()))
 
 
 def _read_targets(context: SetupContext) -> tuple[Settings, dict[str, bytes], str]:

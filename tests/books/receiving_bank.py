@@ -98,7 +98,7 @@ class ReceivingBank:
         payee, uetr, salt = payee or self.account, str(uuid.uuid4()), urandom(32)
         text = sample_document().replace(UETR, uetr).replace("Müller &amp; Söhne", debtor)
         text = edit(text).replace('"EUR">1250.75', '"USD">12.50')
-        message = parse_single_message(text.replace("DE89370400440532013000", _new_iban()))
+        message = parse_single_message(text.replace("DE89370400440532013000", make_iban()))
         uetr = get_uetr(message)
         id_, until_ms = derive_payment_id(message.name, uetr), self.ledger.now_ms + 600_000
         root = message_root(salt, message.content_hash)
@@ -217,7 +217,7 @@ def route_hubs_return(gateway, incoming):
     return getattr(route, "payee", None) or route.status
 
 
-def _new_iban() -> str:
+def make_iban() -> str:
     number = f"37040044{int.from_bytes(urandom(4)):010}"
     return f"DE{98 - int(number + '131400') % 97:02}{number}"
 

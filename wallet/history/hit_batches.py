@@ -77,7 +77,7 @@ class HitBatches:
         self._request, self._sign = hits._request, hits._sign
 
     async def list_open(self, *, sort: HitOrder = "oldest", offset: int = 0) -> OpenHits:
-        """List up to 100 of the oldest 2,500 open hits.
+        """List up to 100 open hits.
 
         Args:
             sort: The order. `weakest` and `strongest` refer to the score.

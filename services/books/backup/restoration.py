@@ -12,7 +12,7 @@ start or raises an alert, and running the restore again completes it.
 
 import asyncio
 from collections.abc import Collection, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -48,6 +48,7 @@ from tallystick.services.personal_data.tables import ERASED, LINKS
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import VALUES_PER_QUERY_MAX
 from tallystick.services.sql.connections import open_database
+from tallystick.services.sql.row_spool import SpoolError
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,10 +108,14 @@ async def restore(
 
 def _read_current_screening(store: BackupStore, manifest: Manifest) -> ScreeningState:
     """Return what the current store screens, or nothing if it is lost or of another network."""
-    with suppress(OperationalError):  # damage must not prevent the restore that repairs it
+    try:
         network, _ = store.try_read(read_database_identity) or (None, None)
         if network is not None and network.hex() == manifest.network:
             return store.try_read(read_lists_and_hits) or ScreeningState()
+    except OperationalError:
+        pass  # damage must not prevent the restore that repairs it
+    except SpoolError as error:
+        raise OperationalError(f"{error}; set TMPDIR to a folder with more free space") from None
     return ScreeningState()
 
 

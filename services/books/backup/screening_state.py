@@ -9,13 +9,12 @@ That store may be lost, or may itself be the result of an interrupted restore. S
 also reopens the decisions that let money move (`compliance.restores.reopening`).
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from operator import itemgetter
 from typing import Any, NamedTuple
 
 from msgspec import DecodeError
-from sqlalchemy import Connection, Select, Table, delete, insert, inspect, select, update
+from sqlalchemy import Connection, Table, delete, insert, inspect, select, update
 
 from tallystick.common.clock import unix_ms
 from tallystick.services.compliance.alerts import AlertSource
@@ -39,8 +38,10 @@ from tallystick.services.database.tables.screening import (
     STOPPED,
 )
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.batches import batched, find_present
+from tallystick.services.sql.row_spool import RowSpool
 
-_Rows = Sequence[Mapping[str, Any]]
+_Rows = Iterable[Mapping[str, Any]]
 
 
 class ScreeningState(NamedTuple):
@@ -78,14 +79,12 @@ def read_lists_and_hits(connection: Connection) -> ScreeningState:
         for version in list_versions(connection)
     )
 
-    def fetch_rows(query: Select[Any]) -> _Rows:
-        return [row._asdict() for row in connection.execute(query)]
-
     def fetch_table(table: Table) -> _Rows:
         if not inspect(connection).has_table(table.name):
             return ()
         names = {column["name"] for column in inspect(connection).get_columns(table.name)}
-        return fetch_rows(select(*(column for column in table.c if column.name in names)))
+        query = select(*(column for column in table.c if column.name in names))
+        return RowSpool(connection, query.order_by(*table.primary_key))
 
     alert_columns = (column for column in ALERTS.c if column.name not in ("number", "case_number"))
     alerts_query = (
@@ -98,8 +97,8 @@ def read_lists_and_hits(connection: Connection) -> ScreeningState:
     return ScreeningState(
         tuple(lists),
         fetch_table(HITS),
-        fetch_rows(select(BLOCKED)),
-        fetch_rows(alerts_query),
+        fetch_table(BLOCKED),
+        RowSpool(connection, alerts_query),
         connection.scalars(banks_query).all() if has_settings else (),
         fetch_table(STOPPED),
         fetch_table(LOG),
@@ -157,14 +156,14 @@ def _keep_account_stops(connection: Connection, hits: _Rows) -> None:
 def _keep_later_logs(connection: Connection, rows: _Rows) -> None:
     """Keep each bank's signed log unless it is invalid, or the backup's goes further."""
     for bank in {row["bank"] for row in rows}:
-        own_rows = sorted((row for row in rows if row["bank"] == bank), key=itemgetter("number"))
         policy, restored = Policy(), read_policy(connection, bank)
         with suppress(ValueError, DecodeError):
-            for row in own_rows:
+            for row in (row for row in rows if row["bank"] == bank):
                 policy.append(row["content"])
             if not policy.pins.keys() < restored.pins.keys():
                 connection.execute(delete(LOG).filter_by(bank=bank))
-                connection.execute(insert(LOG), own_rows)
+                for batch in batched(row for row in rows if row["bank"] == bank):
+                    connection.execute(insert(LOG), batch)
 
 
 def _reopen_later_hits(connection: Connection, vault: Vault, old_state: ScreeningState) -> int:
@@ -173,41 +172,47 @@ def _reopen_later_hits(connection: Connection, vault: Vault, old_state: Screenin
     Rescreening cannot find them again if their directory entries are newer than the backup too.
     Rows whose encryption keys are lost or erased are left out.
     """
-    unerased_people = vault.filter_not_erased(
-        row["person"] for row in (*old_state.hits, *old_state.alerts)
-    )
     reset_fields = {"state": "open", "decided_ms": None, "first_approver": None, "is_dormant": None}
-    hits = [{**hit, **reset_fields} for hit in old_state.hits if hit["person"] in unerased_people]
+    hits = ({**hit, **reset_fields} for hit in _omit_erased(vault, old_state.hits))
     added_count = _insert_missing_rows(connection, HITS, ("id",), hits)
-    hit_ids = {hit["id"] for hit in hits}
-    blocked_rows = [row for row in old_state.blocked if row["hit"] in hit_ids]
-    _insert_missing_rows(connection, BLOCKED, ("hit", "digest"), blocked_rows)
-    alerts = [alert for alert in old_state.alerts if alert["person"] in unerased_people]
-    _insert_missing_rows(connection, ALERTS, ("key",), alerts)
+    for batch in batched(old_state.blocked):
+        hit_ids = find_present(connection, HITS.c.id, (row["hit"] for row in batch))
+        blocked_rows = [row for row in batch if row["hit"] in hit_ids]
+        _insert_missing_rows(connection, BLOCKED, ("digest", "hit"), blocked_rows)
+    _insert_missing_rows(connection, ALERTS, ("key",), _omit_erased(vault, old_state.alerts))
     return added_count
+
+
+def _omit_erased(vault: Vault, rows: _Rows) -> Iterator[Mapping[str, Any]]:
+    for batch in batched(rows):
+        unerased_people = vault.filter_not_erased(row["person"] for row in batch)
+        yield from (row for row in batch if row["person"] in unerased_people)
 
 
 def _replace_stopped_payments(connection: Connection, rows: _Rows) -> None:
     """Keep each stopped payment's later state, unless the restored store has none of its hits."""
-    digests = set(connection.scalars(select(BLOCKED.c.digest)))
-    final_query = select(STOPPED.c.digest).where(STOPPED.c.state.in_(("released", "returned")))
-    digests -= set(connection.scalars(final_query))
-    for row in rows:
-        if row["digest"] in digests:
-            connection.execute(delete(STOPPED).filter_by(digest=row["digest"]))
-            connection.execute(insert(STOPPED), dict(row))
+    is_final = STOPPED.c.state.concat("").in_(("released", "returned"))  # not by its index
+    for batch in batched(rows):
+        digests = find_present(connection, BLOCKED.c.digest, (row["digest"] for row in batch))
+        digests -= find_present(connection, STOPPED.c.digest, digests, is_final)
+        if digests:
+            connection.execute(delete(STOPPED).where(STOPPED.c.digest.in_(digests)))
+            connection.execute(insert(STOPPED), [row for row in batch if row["digest"] in digests])
 
 
 def _insert_missing_rows(
     connection: Connection, table: Table, key_columns: Sequence[str], rows: _Rows
 ) -> int:
-    """Insert the rows whose `key_columns` columns are new, and return their number."""
-    if not rows:
-        return 0
-    existing_keys = set(
-        map(tuple, connection.execute(select(*(table.c[name] for name in key_columns))))
-    )
-    missing = [row for row in rows if tuple(row[name] for name in key_columns) not in existing_keys]
-    if missing:
-        connection.execute(insert(table), missing)
-    return len(missing)
+    """Insert the rows whose `key_columns` are new, and return their number. The first of those
+    columns must have an index.
+    """
+    query, count = select(*(table.c[name] for name in key_columns)), 0
+    for batch in batched(rows):
+        missing = {tuple(row[name] for name in key_columns): row for row in batch}
+        is_candidate = table.c[key_columns[0]].in_({key[0] for key in missing})
+        for existing in connection.execute(query.where(is_candidate)):
+            missing.pop(tuple(existing), None)
+        if missing:
+            connection.execute(insert(table), list(missing.values()))
+        count += len(missing)
+    return count

@@ -14,6 +14,7 @@ from sqlalchemy import Connection, select
 
 from tallystick.services.books.people import erasure
 from tallystick.services.books.people.personal_records import find_webhook_rows, iter_reference_rows
+from tallystick.services.compliance.screening.hits import IS_ACTIVE
 from tallystick.services.database.queries.bank_accounts import list_past_pooled_accounts
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.store.encryption import BANK_PERSON_MARK, decode_person_ids
@@ -147,7 +148,7 @@ class RetentionRules:
         records = self._iter_records(subject, (kind for kind in self.kinds if kind.is_confidential))
         return bool(
             find_present(connection, orders.subject, ledger_subjects, is_in_force)
-            or find_present(connection, HITS.c.person, subject.ids, HITS.c.state != "cleared")
+            or find_present(connection, HITS.c.person, subject.ids, IS_ACTIVE)
             or any(record.is_open for record in records)
         )
 

@@ -189,10 +189,11 @@ def _prepare_case(
         if case.closed_ms is None:
             raise bad_field_error("The case is already open.")
         _require_no_other_case(connection, case, accounts)
-    elif case.closed_ms is not None and event.kind is not EventKind.NOTE:
+    elif case.closed_ms is not None:
         if not was_closed_by_service(connection, key):
-            raise bad_field_error("The case is closed. Reopen it first.")
-        if event.kind is not EventKind.DECIDED:
+            if event.kind is not EventKind.NOTE:
+                raise bad_field_error("The case is closed. Reopen it first.")
+        elif event.kind is not EventKind.DECIDED:  # even a note, which may record a suspicion
             deadline = str(event.time_ms + DEADLINE_MS)
             reopening = NewEvent(EventKind.REOPENED, event.time_ms, event.author, deadline)
             append_event(connection, vault, key, reopening)

@@ -7,7 +7,7 @@ each reviewer signs one statement that names every hit.
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from sqlalchemy import Connection
 
@@ -19,6 +19,7 @@ from tallystick.services.compliance.cases.store import CaseKey, EventKind, NewEv
 from tallystick.services.compliance.screening import signed_log
 from tallystick.services.compliance.screening.policy import Batch, get_subject
 from tallystick.services.compliance.screening.releases import build_clearance
+from tallystick.services.database.queries.active_limits import get_protocol_level
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.database.visibility import Officer
@@ -26,6 +27,9 @@ from tallystick.services.personal_data.authors import pseudonymize_subject
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.session_monitor import is_earlier_release_connected
 from tallystick.wallet.core.screening_statements import parse_cleared_hit
+
+SIGNED_BATCH_LEVEL: Final = 10
+"""Below this protocol level, a bank may roll back to release 0.5.0, which cannot read a batch."""
 
 
 class BatchDecision(NamedTuple):
@@ -81,7 +85,7 @@ async def decide_batch(books: Books, officer: Officer, decision: BatchDecision, 
     vault, bank = books.keys, officer.bank
     reason = require_text(decision.reason, "a reason for the decision on the hits")
     author = await asyncio.to_thread(pseudonymize_subject, vault, officer.name)
-    customer_ids = set[bytes]()
+    customer_ids, level = set[bytes](), await books.run_query(get_protocol_level)
     if decision.is_clearance:
         hit_decisions.require_named_officer(await books.load_banks(), officer)
     else:
@@ -93,6 +97,7 @@ async def decide_batch(books: Books, officer: Officer, decision: BatchDecision, 
         kind = EventKind.HIT_CLEARED if decision.is_clearance else EventKind.HIT_CONFIRMED
         event = NewEvent(kind, now_ms, author, text=f"(In a batch of {len(queued)}.) {reason}")
         if decision.is_clearance:
+            _require_readable_batch(connection, bank, level)
             events = _approve_clearances(connection, officer, queued, event, decision.signature)
         else:
             events = []
@@ -106,6 +111,17 @@ async def decide_batch(books: Books, officer: Officer, decision: BatchDecision, 
         return sum(outcome.kind is EventKind.CLEAR_APPROVED for outcome in events)
 
     return await books.database.write_durably(write_decisions)
+
+
+def _require_readable_batch(connection: Connection, bank: int, level: int) -> None:
+    """Refuse a signed batch while a release that cannot read it may use the log."""
+    if not signed_log.read_policy(connection, bank).is_enforced:
+        return
+    if level < SIGNED_BATCH_LEVEL or is_earlier_release_connected(connection):
+        raise bad_field_error(
+            f"A signed batch needs protocol level {SIGNED_BATCH_LEVEL}, and no service of an "
+            "earlier release. Clear the hits in their cases until the upgrade is complete."
+        )
 
 
 def _approve_clearances(
@@ -122,11 +138,6 @@ def _approve_clearances(
             hit_decisions.approve_clearance(connection, bank, item.hit, event, "", officer.name)
             for item in queued
         ]
-    if is_earlier_release_connected(connection):
-        raise bad_field_error(
-            "A service of an earlier release cannot read a signed batch. Clear the hits in their "
-            "cases until the operator has upgraded it."
-        )
     for proposal in signed_log.list_batch_proposals(connection, bank):
         if not proposal.signed_by:
             signed_log.withdraw_proposal(connection, bank, get_subject(proposal.change))

@@ -12,11 +12,12 @@ from tallystick.services.compliance.cases.hit_queries import find_open_alerts
 from tallystick.services.compliance.screening.hits import ID_BYTES, Hit, has_bank, load_hits
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.batches import batched
 
 BATCH_HITS_MAX: Final = 100
 """Maximum number of hits on a page, and in one decision."""
-SORTED_MAX: Final = 2_500
-"""Only this many of the oldest open hits are listed, because sorting must decrypt them."""
+SORTED_MAX: Final = 25_000
+"""Sorting decrypts the hits, so a larger backlog is sorted in parts of this size, oldest first."""
 _ID_PREFIX: Final = re.compile(r"[0-9a-f]{12,32}")
 
 
@@ -39,7 +40,6 @@ def _get_entry(hit: Hit) -> str:
 
 
 _SORT_KEYS: Final[Mapping[HitOrder, Callable[[Hit], int | str]]] = {
-    HitOrder.OLDEST: lambda hit: hit.found_ms,
     HitOrder.WEAKEST: _get_score,
     HitOrder.STRONGEST: lambda hit: -_get_score(hit),
     HitOrder.NAME: lambda hit: hit.party.display_name.casefold(),
@@ -70,11 +70,19 @@ def list_open_hits(
     """Return one page of the bank's open hits."""
     query = select(HITS.c.id).filter_by(state="open", is_dormant=None).where(has_bank(bank))
     total = connection.scalar(query.with_only_columns(func.count(HITS.c.id))) or 0
-    ids = connection.scalars(query.order_by(HITS.c.found_ms, HITS.c.id).limit(SORTED_MAX)).all()
-    hits = sorted(load_hits(connection, vault, bank, ids), key=_SORT_KEYS[order])
-    end = offset + BATCH_HITS_MAX
-    page = _attach_cases(connection, vault, bank, hits[offset:end])
-    return HitQueue(page, total, end if end < len(hits) else None)
+    if offset >= total:
+        return HitQueue([], total, None)
+    query = query.order_by(HITS.c.found_ms, HITS.c.id)
+    if order is HitOrder.OLDEST:
+        ids = connection.scalars(query.offset(offset).limit(BATCH_HITS_MAX)).all()
+    else:
+        start = offset % SORTED_MAX
+        part = connection.scalars(query.offset(offset - start).limit(SORTED_MAX)).all()
+        ids = _sort_ids(connection, vault, bank, part, order)[start : start + BATCH_HITS_MAX]
+    hits = sorted(load_hits(connection, vault, bank, ids), key=lambda hit: ids.index(hit.id))
+    end = offset + len(ids)
+    page = _attach_cases(connection, vault, bank, hits)
+    return HitQueue(page, total, end if offset < end < total else None)
 
 
 def select_hits(
@@ -94,6 +102,15 @@ def select_hits(
             "list whose cases are open."
         )
     return queued
+
+
+def _sort_ids(
+    connection: Connection, vault: Vault, bank: int, ids: Sequence[bytes], order: HitOrder
+) -> list[bytes]:
+    """Sort hits without keeping them in memory. Erased ones come last."""
+    hits = (hit for batch in batched(ids) for hit in load_hits(connection, vault, bank, batch))
+    keys = {hit.id: _SORT_KEYS[order](hit) for hit in hits}
+    return sorted(keys, key=keys.__getitem__) + [hit_id for hit_id in ids if hit_id not in keys]
 
 
 def _find_open_hit_id(connection: Connection, bank: int, prefix: str) -> bytes:

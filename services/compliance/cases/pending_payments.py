@@ -11,7 +11,7 @@ from functools import lru_cache
 from itertools import product
 from typing import Any, Final, NamedTuple
 
-from sqlalchemy import ColumnElement, Row, Select, or_, select, union_all
+from sqlalchemy import Row, Select, func, or_, select
 
 from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.wire.transactions import Instruction
@@ -194,32 +194,23 @@ def _build_hit_queries(tables: Tables, bank: int) -> tuple[Select[Any], ...]:
     waits = tables.waits.c
     pending_legs = select_pending_legs(tables, bank)
     screened_legs = pending_legs.join(BLOCKED, BLOCKED.c.digest == waits.digest)
-    queries = [screened_legs.join(HITS, HITS.c.id == BLOCKED.c.hit)]
-    accounts = _select_hit_accounts(tables, bank).subquery()
-    for party in (waits.payer, waits.payee):
-        by_account = pending_legs.join(accounts, accounts.c.number == party)
-        queries.append(by_account.join(HITS, HITS.c.id == accounts.c.hit))
+    queries = [screened_legs.join(HITS, HITS.c.id == BLOCKED.c.hit).where(has_bank(bank))]
+    accounts, links = tables.accounts, tables.controls.customers
+    own_link, other_link = links.alias("own_link"), links.alias("other_link")
+    is_linked = (own_link.c.account == accounts.c.account) & (own_link.c.bank == bank)
+    is_same_customer = (other_link.c.bank == bank) & (other_link.c.customer == own_link.c.customer)
+    hit_account = func.coalesce(other_link.c.account, accounts.c.account)
+    # An inner join, or a plainer filter, would let SQLite start from all of the bank's hits.
+    queries += [
+        pending_legs.join(accounts, accounts.c.number == party)
+        .outerjoin(own_link, is_linked)
+        .outerjoin(other_link, is_same_customer)
+        .outerjoin(HITS, (HITS.c.bank == bank) & (HITS.c.account == hit_account))
+        .where(func.coalesce(HITS.c.state, "") != "")
+        for party in (waits.payer, waits.payee)
+    ]
     columns = waits.digest, waits.position, HITS.c.id, HITS.c.state, HITS.c.decided_ms
-    return tuple(query.where(has_bank(bank)).with_only_columns(*columns) for query in queries)
-
-
-def _select_hit_accounts(tables: Tables, bank: int) -> Any:
-    """Return a query for (hit, account number): its party's account, and the customer's others."""
-    accounts = tables.accounts
-    links = tables.controls.customers
-    own_link = links.alias("own_link")
-    other_link = links.alias("other_link")
-    hits = select(HITS.c.id.label("hit"), accounts.c.number).select_from(HITS)
-    hits = hits.where(HITS.c.bank == bank, HITS.c.account > b"")  # most have no account
-    is_same_customer: ColumnElement[bool] = (other_link.c.bank == bank) & (
-        other_link.c.customer == own_link.c.customer
-    )
-    return union_all(
-        hits.join(accounts, accounts.c.account == HITS.c.account),
-        hits.join(own_link, (own_link.c.account == HITS.c.account) & (own_link.c.bank == bank))
-        .join(other_link, is_same_customer)
-        .join(accounts, accounts.c.account == other_link.c.account),
-    )
+    return tuple(query.with_only_columns(*columns) for query in queries)
 
 
 def _was_pending_by(snapshot: ReadSnapshot, position: int, time_ms: int) -> bool:

@@ -9,8 +9,19 @@ from typing import Final
 
 from sqlalchemy import Connection, case, select, tuple_, update
 
-from tallystick.services.compliance.cases.unlisted_hits import UNAPPLIED, raise_hit_alert
-from tallystick.services.compliance.screening.hits import ANY_ACCOUNT, has_bank, load_hits
+from tallystick.services.compliance.cases.unlisted_hits import (
+    LOST_DECISION,
+    NO_MESSAGE,
+    derive_hit_id,
+    raise_hit_alert,
+)
+from tallystick.services.compliance.screening.hits import (
+    ANY_ACCOUNT,
+    has_bank,
+    iter_cleared_pages,
+    load_hits,
+)
+from tallystick.services.compliance.screening.lists import LOST_FREEZE
 from tallystick.services.compliance.screening.requests import split_request_key
 from tallystick.services.compliance.screening.stopped_payments import FINAL_STATES
 from tallystick.services.database.tables.alerts import ALERTS
@@ -30,37 +41,39 @@ _STOPPING_HITS: Final = select(BLOCKED.c.hit).join(STOPPED, STOPPED.c.digest == 
 def reopen_cleared_hits(connection: Connection, vault: Vault, bank: int, now_ms: int) -> None:
     """Reopen a bank's cleared hits. Those that stop nothing yet become dormant."""
     held_ids = set(connection.scalars(_STOPPING_HITS.where(STOPPED.c.state == "held")))
-    needed_ids = set(_iter_needed_ids(connection))
     freeze_state = case((HITS.c.freeze_state == "lift", "done"))  # which keeps the freeze
     reopening = update(HITS).values(state="open", is_dormant=True, freeze_state=freeze_state)
-    cleared_ids = connection.scalars(select(HITS.c.id).filter_by(bank=bank, state="cleared")).all()
-    for batch in batched(cleared_ids):
-        hits = load_hits(connection, vault, bank, batch)
-        unerased_people = vault.filter_not_erased(hit.person for hit in hits)
-        hits = [
-            hit
-            for hit in hits
-            if hit.person in unerased_people and (hit.party.role != UNAPPLIED or hit.id in held_ids)
-        ]
-        connection.execute(reopening.where(HITS.c.id.in_([hit.id for hit in hits])))
-        needed_ids.update(hit.id for hit in hits if hit.freeze_state or not hit.is_list_match)
-    wake_hits(connection, vault, bank, needed_ids, now_ms)
+    for page in iter_cleared_pages(connection, bank):
+        unerased_people = vault.filter_not_erased(page.values())
+        ids = {hit_id for hit_id, person in page.items() if person in unerased_people}
+        ids -= _find_credit_hits(connection, ids) - held_ids
+        connection.execute(reopening.where(HITS.c.id.in_(ids)))
+    wake_hits(connection, vault, bank, set(_iter_needed_ids(connection)), now_ms)
 
 
 def wake_hits(
     connection: Connection, vault: Vault, bank: int, ids: Collection[bytes], now_ms: int
 ) -> None:
     """Ask the officers to decide those of these hits that are dormant."""
-    waking = update(HITS).where(has_bank(bank), HITS.c.is_dormant).values(is_dormant=None)
+    is_dormant = HITS.c.is_dormant, HITS.c.state.not_in(("cleared", "confirmed"))
+    waking = update(HITS).where(has_bank(bank), *is_dormant).values(is_dormant=None)
     for batch in batched(ids):
         statement = waking.where(HITS.c.id.in_(batch)).returning(HITS.c.id)
         for hit in load_hits(connection, vault, bank, connection.scalars(statement).all()):
             raise_hit_alert(connection, vault, bank, hit, _TITLE, _WARNING, now_ms)
 
 
+def _find_credit_hits(connection: Connection, ids: set[bytes]) -> set[bytes]:
+    """Return those of these hits that concern only one credit, and no party."""
+    digests = connection.scalars(select(BLOCKED.c.digest).where(BLOCKED.c.hit.in_(ids)))
+    causes = NO_MESSAGE, LOST_DECISION
+    return ids.intersection(derive_hit_id(cause, digest) for digest in digests for cause in causes)
+
+
 def _iter_needed_ids(connection: Connection) -> Iterator[bytes]:
     """Yield the hits that stop an account, or that have an unfinished payment or an open case."""
-    stops_account = HITS.c.stops_debtor | (HITS.c.account == ANY_ACCOUNT)
+    stops_account = HITS.c.stops_debtor | HITS.c.account.in_((ANY_ACCOUNT, LOST_FREEZE))
+    stops_account |= HITS.c.freeze_state.is_not(None)
     yield from connection.scalars(select(HITS.c.id).where(stops_account))
     yield from connection.scalars(_STOPPING_HITS.where(STOPPED.c.state.not_in(FINAL_STATES)))
     open_cases = select(CASES.c.bank, CASES.c.number).where(CASES.c.closed_ms.is_(None))

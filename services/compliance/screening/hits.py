@@ -4,7 +4,7 @@ A hit is one party's name with the list entries that it matched. `fraud.screenin
 says which other matches a decision on it covers.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from os import urandom
 from typing import Final, Literal, NamedTuple
 
@@ -42,7 +42,7 @@ from tallystick.services.personal_data.identifiers import (
     name_identifier,
 )
 from tallystick.services.personal_data.vault import PersonId, Vault
-from tallystick.services.sql.batches import batched
+from tallystick.services.sql.batches import VALUES_PER_QUERY_MAX, batched
 from tallystick.services.sql.changes import Topic, announce, change_rows
 from tallystick.wallet.core.alert_facts import ROLE_FACT
 
@@ -61,7 +61,9 @@ ANY_ACCOUNT: Final = b""
 """The `account` column of a hit that freezes a customer at the gateway unless it is cleared. Such a
 hit is read with the hits on a batch's accounts.
 """
-IS_ACTIVE: Final = HITS.c.state.in_(("open", "confirmed")) & HITS.c.is_dormant.is_(None)
+IS_ACTIVE: Final = (HITS.c.state == "confirmed") | (
+    (HITS.c.state == "open") & HITS.c.is_dormant.is_(None)
+)
 """Selects the confirmed hits, and the open ones that officers have been asked to decide."""
 
 RESCREEN_MESSAGES: Final = (
@@ -317,6 +319,16 @@ def find_uncleared_hit_ids(
         for batch in batched(accounts)
         for hit_id in connection.scalars(_UNCLEARED_IDS, {"bank": bank, "accounts": batch})
     }
+
+
+def iter_cleared_pages(connection: Connection, bank: int) -> Iterator[dict[bytes, PersonId]]:
+    """Yield the data subjects of a bank's cleared hits by id, a page at a time."""
+    is_cleared = HITS.c.state.concat("") == "cleared"  # its index would sort them for each page
+    query = select(HITS.c.id, HITS.c.person).where(has_bank(bank), is_cleared)
+    query, after = query.order_by(HITS.c.id).limit(VALUES_PER_QUERY_MAX), b""
+    while rows := connection.execute(query.where(HITS.c.id > after)).all():
+        yield dict(map(tuple, rows))
+        after = rows[-1].id
 
 
 def count_hits(connection: Connection, bank: int) -> dict[str, int]:

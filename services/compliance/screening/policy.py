@@ -4,23 +4,27 @@ As in the log of models, each entry has the hash of the previous one, two people
 keys, and fraud.toml pins an entry. An entry that only tightens screening needs no signature.
 `signed_log` stores the entries.
 
-Most entries release one hit or payment. Their signatures are verified when they are first used.
+Most entries release one hit or payment. Only their hashes stay in memory, and they are read and
+verified when they are used.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import lru_cache
 from hashlib import sha256
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 from msgspec import Struct
 
-from tallystick.common.layered_map import LayeredMap
 from tallystick.network.wire.keys import verify_spend_signature
 from tallystick.services.compliance.screening.lists import EMBARGO_LIST
+from tallystick.services.compliance.screening.log_index import Effect, LogIndex, Mention
 from tallystick.wallet.core.screening_statements import compute_statement_digest, describe_batch
 
 Mark: TypeAlias = tuple[str, str, str]
 """A list entry's id, one of its names or identifiers, and a hash of what else affects a match."""
+EntryReader: TypeAlias = Callable[[int], bytes]
+"""Returns the stored content of the entry with a number, which may have been edited."""
 NAMES_STATED_MAX: Final = 20
 
 
@@ -80,7 +84,7 @@ class Release(_Change, frozen=True):
 
 
 class Batch(_Change, frozen=True):
-    """Clears several hits with one signature of each reviewer. It needs feature level 2."""
+    """Clears several hits with one signature of each reviewer. Release 0.5.0 cannot read it."""
 
     releases: list[Release]
 
@@ -119,31 +123,16 @@ class Entry(Struct, frozen=True, forbid_unknown_fields=True):
     before: str = ""
 
 
+_GRANT: Final = Release, Batch
 _ENTRY: Final = msgspec.msgpack.Decoder(Entry)
 
 
-class _Grant(Struct, gc=False):
-    """An entry with releases, and the state of the log that its signatures cover."""
+class _Epoch(NamedTuple):
+    """An entry that names the reviewers. Each signature is valid in only one epoch."""
 
-    number: int
-    content: bytes
-    epoch: str
-    reviewers: Mapping[str, bytes]
-    previous: Mapping[str, str] | None
-    """The hash of the preceding entry on each sentence that had one."""
-    signers: tuple[bytes, ...] | None = None
-
-    def verify_signers(self) -> tuple[bytes, ...]:
-        """Return the keys of the reviewers whose signatures are valid."""
-        if self.signers is None:
-            entry = _ENTRY.decode(self.content)
-            statement = _build_release_statement(entry.change, self.epoch, self.previous or {})
-            self.signers = tuple(_find_signers(statement, entry, self.reviewers))
-        return self.signers
-
-    def permits(self, release: Release) -> bool:
-        releases = _list_releases(_ENTRY.decode(self.content).change)
-        return release in releases and len(self.verify_signers()) >= 2
+    number: int = 0
+    hash: str = ""
+    keys: tuple[bytes, ...] = ()
 
 
 def get_subject(change: Change) -> str:
@@ -172,31 +161,32 @@ class Policy(Struct):
     """The entries that were removed without signatures since the last signed removal."""
     exempt_lists: Sequence[str] = ()
     """The lists of the latest `Exemption`."""
-    inherited: LayeredMap[str, tuple[bytes, str] | None] = msgspec.field(default_factory=LayeredMap)
-    """By sentence: the content's hash in `Start` and that entry's hash, or None once revoked."""
-    revoked: frozenset[bytes] = frozenset()
-    """The `identify_release` of each revoked release."""
     replaces: str = ""
     needs_acceptance: bool = False
     error: str = ""
     """Why the entry after `head` is invalid."""
     head: str = ""
     length: int = 0
-    epoch: str = ""
-    latest: LayeredMap[str, str | _Grant] = msgspec.field(default_factory=LayeredMap)
-    """The latest entry on each subject: a release that is in force, or else the entry's hash."""
+    epochs: tuple[_Epoch, ...] = (_Epoch(),)
+    start_number: int = 0
+    """The number of the latest `Start`, which ends all earlier releases."""
+    index: LogIndex = msgspec.field(default_factory=LogIndex)
     pins: dict[str, tuple[int, Collection[bytes]]] = {}
     """By hash: the number of each entry that can be pinned, and the reviewers' keys after it."""
     last_signed: dict[bytes, int] = {}
     """By key: the number of the last entry that it signed, apart from releases."""
-    last_eligible: dict[bytes, int] = {}
-    """By key: the number of the last release that it may have signed."""
 
     @property
     def is_enforced(self) -> bool:
         return self.settings.four_eyes or bool(self.error)
 
-    def find_trust_error(self, pin: str, appointed: Collection[bytes] = ()) -> str:
+    @property
+    def epoch(self) -> str:
+        return self.epochs[-1].hash
+
+    def find_trust_error(
+        self, read: EntryReader, pin: str, appointed: Collection[bytes] = ()
+    ) -> str:
         """Return why this is not the log that fraud.toml pins, or "".
 
         An appointment is unsigned, so after the pin only the pinned or `appointed` keys count.
@@ -204,44 +194,50 @@ class Policy(Struct):
         if self.error or (pin and pin not in self.pins):
             return self.error or "it lacks the entry that fraud.toml pins"
         number, keys = self.pins.get(pin) or next(iter(self.pins.values()), (0, ()))
-        is_foreign = self.has_other_signer({*keys, *appointed}, number)
+        is_foreign = self.has_other_signer(read, {*keys, *appointed}, number)
         return "it has a signer whom fraud.toml lacks" if is_foreign else ""
 
-    def has_other_signer(self, keys: Collection[bytes], after: int = 0) -> bool:
-        """Return whether any other key has signed a change, or a release that is still in force,
-        after the entry with this number.
-        """
+    def has_other_signer(self, read: EntryReader, keys: Collection[bytes], after: int = 0) -> bool:
+        """Return whether any other key has signed an entry after the one with this number."""
         if any(last > after and key not in keys for key, last in self.last_signed.items()):
             return True
-        eligible = {key for key, last in self.last_eligible.items() if last > after}
-        if not (others := eligible.difference(keys)):
+        epochs = self.epochs[self.epochs.index(self._find_epoch(after)) :]
+        if not (others := {key for epoch in epochs for key in epoch.keys}.difference(keys)):
             return False
-        return any(
-            others.intersection(grant.verify_signers())
-            for grant in self.latest.values()
-            if isinstance(grant, _Grant) and grant.number > after
-        )
+        first = max(after, min(epoch.number for epoch in epochs if others.intersection(epoch.keys)))
+        grants = (item for item in self.index if item.effect == Effect.RELEASES)
+        for grant in {item.number: item for item in grants if item.number > first}.values():
+            entry = _read_entry(read, grant)
+            if entry is None or others.intersection(self._verify_grant(entry, grant.number)):
+                return True
+        return False
 
     def has_release(self, sentence: str) -> bool:
         """Return whether the log claims a release. Only `permits` verifies it."""
-        return isinstance(self.latest.get(sentence), _Grant) or bool(self.inherited.get(sentence))
+        return self._find_release(sentence) is not None
 
-    def list_released_sentences(self) -> set[str]:
-        return set(filter(self.has_release, (*self.latest, *self.inherited)))
-
-    def permits(self, release: Release) -> bool:
+    def permits(self, read: EntryReader, release: Release) -> bool:
         """Return whether two reviewers have signed a release, or it predates the log."""
-        if isinstance(grant := self.latest.get(release.sentence), _Grant):
-            return grant.permits(release)
-        inherited = self.inherited.get(release.sentence)
-        return inherited is not None and inherited[0] == release.content_hash
+        if (mention := self._find_release(release.sentence)) is None:
+            return False
+        if mention.effect == Effect.INHERITS:
+            return mention.hash == release.content_hash
+        entry = _read_entry(read, mention)
+        if entry is None or release not in _list_releases(entry.change):
+            return False
+        return len(self._verify_grant(entry, mention.number)) >= 2
 
     def identify_release(self, sentence: str) -> bytes:
         """Return an id for a release in force, which a replay of its signatures would share."""
-        context: object = self.inherited.get(sentence)
-        if isinstance(grant := self.latest.get(sentence), _Grant):
-            context = grant.epoch, (grant.previous or {}).get(sentence)
-        return sha256(msgspec.msgpack.encode((sentence, context))).digest()
+        history = self.index.find(sentence)
+        return self._identify(history[-1], history) if history else b""
+
+    def iter_lost_revocations(self, other: "Policy") -> Iterator[bytes]:
+        """Yield the ids of the releases that have ended in this log, but maybe not in another."""
+        for history in self.index.iter_lost_histories(other.index):
+            for mention in history:
+                if mention.effect != Effect.VOIDS and mention.number < history[-1].number:
+                    yield self._identify(mention, history)
 
     def needs_signatures(self, change: Change) -> bool:
         """Return whether a change frees money or weakens screening."""
@@ -267,14 +263,14 @@ class Policy(Struct):
     def build_statement(self, change: Change) -> str:
         """Return the text that the reviewers sign. It is derived from the change alone."""
         if isinstance(change, Release | Batch):
-            return _build_release_statement(change, self.epoch, self._find_previous_hashes(change))
-        latest = self._find_latest_hash(get_subject(change))
+            return self._build_release_statement(change, self.length + 1)
+        latest = _find_previous_hash(self.index.find(get_subject(change)), self.length + 1)
         context = self.epoch, self.head if isinstance(change, Acceptance) else latest, change
         return _add_reference(self._describe(change), context)
 
     def find_signers(self, entry: Entry) -> dict[bytes, bytes]:
         """Return an entry's valid signatures, by the reviewer's key."""
-        return _find_signers(self.build_statement(entry.change), entry, self.reviewers)
+        return _find_signers(self.build_statement(entry.change), entry, self.reviewers.values())
 
     def append(self, content: bytes) -> None:
         """Apply a stored entry. Raise `ValueError` if it breaks the rules."""
@@ -282,7 +278,7 @@ class Policy(Struct):
         change = entry.change
         if entry.before != self.head or isinstance(change, Start) == self.is_enforced:
             raise ValueError("does not follow the previous one")
-        if isinstance(change, Release | Batch):
+        if isinstance(change, _GRANT):
             self._append_grant(entry, content)
             return
         if is_signed := self.needs_signatures(change) or bool(entry.signatures):
@@ -292,46 +288,53 @@ class Policy(Struct):
         pinned_state = self._get_pinned_state()
         self.head, self.length = sha256(content).hexdigest(), self.length + 1
         self._apply(change, is_signed)
-        self.latest[get_subject(change)] = self.head
+        for subject in (
+            change.sentences if isinstance(change, Revocation) else [get_subject(change)]
+        ):
+            self.index.add(subject, self.length, Effect.VOIDS, bytes.fromhex(self.head))
         if pinned_state != self._get_pinned_state():
             self.pins[self.head] = self.length, tuple(self.reviewers.values())
 
     def _append_grant(self, entry: Entry, content: bytes) -> None:
         if len(entry.signatures) < 2:
             raise ValueError("lacks the signatures of two reviewers")
-        self.head, self.length = sha256(content).hexdigest(), self.length + 1
-        previous = self._find_previous_hashes(entry.change) or None
-        grant = _Grant(self.length, content, self.epoch, self.reviewers, previous)
+        digest = sha256(content).digest()
+        self.head, self.length = digest.hex(), self.length + 1
         for release in _list_releases(entry.change):
-            self.latest[release.sentence] = grant
-        self.last_eligible |= dict.fromkeys(self.reviewers.values(), self.length)
+            self.index.add(release.sentence, self.length, Effect.RELEASES, digest)
 
-    def _find_previous_hashes(self, change: Change) -> dict[str, str]:
-        return {
-            release.sentence: entry_hash
-            for release in _list_releases(change)
-            if (entry_hash := self._find_latest_hash(release.sentence))
-        }
+    def _find_release(self, sentence: str) -> Mention | None:
+        history = self.index.find(sentence)
+        if not history or history[-1].effect == Effect.VOIDS:
+            return None
+        return history[-1] if history[-1].number >= self.start_number else None
 
-    def _find_latest_hash(self, subject: str) -> str | None:
-        latest = self.latest.get(subject)
-        return sha256(latest.content).hexdigest() if isinstance(latest, _Grant) else latest
+    def _find_epoch(self, number: int) -> _Epoch:
+        return next(epoch for epoch in reversed(self.epochs) if epoch.number <= number)
 
-    def _replace_releases(self, content_hashes: Mapping[str, bytes]) -> None:
-        """Keep only the releases with which the control is turned on."""
-        for subject in list(self.latest):
-            self.latest[subject] = self._find_latest_hash(subject) or ""
-        self.inherited = LayeredMap()
-        for sentence, content_hash in content_hashes.items():
-            self.inherited[sentence] = content_hash, self.head
+    def _identify(self, mention: Mention, history: Sequence[Mention]) -> bytes:
+        context = (
+            self._find_epoch(mention.number).hash,
+            _find_previous_hash(history, mention.number),
+        )
+        return sha256(msgspec.msgpack.encode((mention.key, mention.effect, context))).digest()
 
-    def _revoke(self, sentences: Sequence[str]) -> None:
-        if released := list(filter(self.has_release, sentences)):
-            self.revoked = self.revoked.union(map(self.identify_release, released))
-        for sentence in sentences:
-            self.latest[sentence] = self.head
-            if sentence in self.inherited:
-                self.inherited[sentence] = None
+    def _verify_grant(self, entry: Entry, number: int) -> Collection[bytes]:
+        """Return the keys of the reviewers who have signed the entry with this number."""
+        statement = self._build_release_statement(entry.change, number)
+        return _find_signers(statement, entry, self._find_epoch(number).keys)
+
+    def _build_release_statement(self, change: Change, number: int) -> str:
+        epoch = self._find_epoch(number).hash
+        sentences = [release.sentence for release in _list_releases(change)]
+        previous = {text: _find_previous_hash(self.index.find(text), number) for text in sentences}
+        if isinstance(change, Release):
+            return _add_reference(change.sentence, (epoch, previous[change.sentence], change))
+        return _add_reference(describe_batch(sentences), (epoch, previous, change))
+
+    def _appoint(self, reviewers: dict[str, bytes]) -> None:
+        self.reviewers = reviewers
+        self.epochs += (_Epoch(self.length, self.head, tuple(reviewers.values())),)
 
     def _get_pinned_state(self) -> object:
         """A new pin restarts the fraud service, so daily imports and decisions need none."""
@@ -344,16 +347,18 @@ class Policy(Struct):
                 is_weak = change.settings.removal_allowance or not change.settings.four_eyes
                 if is_weak or (change.replaces and change.releases):
                     raise ValueError("lacks the signatures of two reviewers")
-                self.settings, self.reviewers = change.settings, change.reviewers
+                self.settings = change.settings
+                self._appoint(change.reviewers)
                 self.lists = {name: frozenset(marks) for name, marks in change.lists.items()}
-                self._replace_releases(change.releases)
+                for sentence, content_hash in change.releases.items():
+                    self.index.add(sentence, self.length, Effect.INHERITS, content_hash)
                 self.exempt_lists = ()
                 self.replaces, self.needs_acceptance = change.replaces, bool(change.replaces)
-                self.epoch, self.removed_count = self.head, 0
+                self.start_number, self.removed_count = self.length, 0
             case Acceptance():
                 self.needs_acceptance = False
             case Appointment():
-                self.reviewers, self.epoch = change.reviewers, self.head
+                self._appoint(change.reviewers)
             case Settings():
                 self.settings = change
             case Listing(name, marks):
@@ -366,8 +371,6 @@ class Policy(Struct):
                 self.lists.pop(name, None)
             case Exemption(names):
                 self.exempt_lists = tuple(names)
-            case Revocation(sentences):
-                self._revoke(sentences)
 
     def _describe(self, change: Change) -> str:
         if isinstance(change, Exemption):
@@ -396,33 +399,48 @@ class Policy(Struct):
         )
 
 
+def list_sentences(content: bytes) -> list[str]:
+    """Return the sentences that a stored entry releases."""
+    change = _ENTRY.decode(content).change
+    if isinstance(change, Start):
+        return list(change.releases)
+    return [release.sentence for release in _list_releases(change)]
+
+
 def _list_releases(change: Change) -> list[Release]:
     if isinstance(change, Batch):
         return change.releases
     return [change] if isinstance(change, Release) else []
 
 
-def _build_release_statement(change: Change, epoch: str, previous: Mapping[str, str]) -> str:
-    if isinstance(change, Release):
-        return _add_reference(change.sentence, (epoch, previous.get(change.sentence), change))
-    text = describe_batch(release.sentence for release in _list_releases(change))
-    return _add_reference(text, (epoch, previous, change))
+def _read_entry(read: EntryReader, mention: Mention) -> Entry | None:
+    """Return an entry, or None if it has been edited since the chain was checked."""
+    content = read(mention.number)
+    return _ENTRY.decode(content) if sha256(content).digest() == mention.hash else None
+
+
+def _find_previous_hash(history: Sequence[Mention], number: int) -> str | None:
+    earlier = [item for item in history if item.number < number and item.effect != Effect.INHERITS]
+    return earlier[-1].hash.hex() if earlier else None
 
 
 def _add_reference(text: str, context: object) -> str:
     return f"{text} Reference: {sha256(msgspec.msgpack.encode(context)).hexdigest()}"
 
 
-def _find_signers(
-    statement: str, entry: Entry, reviewers: Mapping[str, bytes]
-) -> dict[bytes, bytes]:
+def _find_signers(statement: str, entry: Entry, keys: Collection[bytes]) -> dict[bytes, bytes]:
     digest = compute_statement_digest(statement)
     return {
         key: signature
         for signature in entry.signatures
-        for key in reviewers.values()
-        if verify_spend_signature(key, digest, signature)
+        for key in keys
+        if _verify_signature(key, digest, signature)
     }
+
+
+@lru_cache(maxsize=4_096)
+def _verify_signature(key: bytes, digest: bytes, signature: bytes) -> bool:
+    return verify_spend_signature(key, digest, signature)
 
 
 def _count_entries(marks: Iterable[Mark]) -> int:

@@ -1,5 +1,6 @@
 """Relates the rows of hits and stopped payments to the releases that reviewers have signed."""
 
+from collections.abc import Iterator
 from hashlib import sha256
 from os import urandom
 from typing import Final
@@ -7,14 +8,20 @@ from typing import Final
 import msgspec
 from sqlalchemy import Connection, select
 
-from tallystick.services.compliance.screening.hits import Hit
+from tallystick.services.compliance.screening.hits import Hit, iter_cleared_pages
 from tallystick.services.compliance.screening.policy import Appointment, Policy, Release, Revocation
-from tallystick.services.compliance.screening.signed_log import lock_policy, request_change
+from tallystick.services.compliance.screening.signed_log import (
+    build_entry_reader,
+    iter_released_sentences,
+    lock_policy,
+    read_policy,
+    request_change,
+)
 from tallystick.services.compliance.screening.stopped_payments import (
     StoppedPayment,
     load_stopped_payments,
 )
-from tallystick.services.database.tables.screening import BLOCKED, HITS, LOG, STOPPED
+from tallystick.services.database.tables.screening import BLOCKED, LOG, STOPPED
 from tallystick.wallet.core.screening_statements import describe_action
 
 UNSENT_RETURN_STATES: Final = ("returning", "return_due")
@@ -41,22 +48,25 @@ def list_payment_releases(payment: StoppedPayment) -> list[Release]:
     return [build_payment_release(action, payment) for action in actions]
 
 
-def is_permitted(policy: Policy, release: Release) -> bool:
-    """Return whether a release is signed, or needs no signatures."""
-    return not policy.is_enforced or policy.permits(release)
+def is_permitted(
+    connection: Connection, bank: int, release: Release, policy: Policy | None = None
+) -> bool:
+    """Return whether a release is signed, or needs no signatures. `policy` saves reading it."""
+    policy = policy or read_policy(connection, bank)
+    return not policy.is_enforced or policy.permits(build_entry_reader(connection, bank), release)
 
 
-def load_decisions(
-    connection: Connection, bank: int
-) -> tuple[dict[bytes, str], dict[Release, StoppedPayment]]:
-    """Return what the rows claim: each cleared hit's sentence by id, and the payments' releases."""
-    ids = connection.scalars(select(HITS.c.id).filter_by(bank=bank, state="cleared")).all()
+def iter_clearances(connection: Connection, bank: int) -> Iterator[tuple[bytes, str]]:
+    """Yield the id and the sentence of each hit whose row claims that it is cleared."""
+    for page in iter_cleared_pages(connection, bank):
+        yield from ((hit_id, describe_action("clear_hit", hit_id.hex())) for hit_id in page)
+
+
+def load_payment_releases(connection: Connection, bank: int) -> dict[Release, StoppedPayment]:
+    """Return the releases that the rows of stopped payments claim."""
     is_decided = STOPPED.c.state.in_(UNSENT_RETURN_STATES) | STOPPED.c.is_waived
     payments = load_stopped_payments(connection, STOPPED.c.bank == bank, is_decided)
-    return (
-        {hit_id: describe_action("clear_hit", hit_id.hex()) for hit_id in ids},
-        {release: payment for payment in payments for release in list_payment_releases(payment)},
-    )
+    return {release: payment for payment in payments for release in list_payment_releases(payment)}
 
 
 def revoke_hit_releases(connection: Connection, bank: int, hit: Hit) -> None:
@@ -74,11 +84,12 @@ def revoke_hit_releases(connection: Connection, bank: int, hit: Hit) -> None:
 
 def revoke_unused_releases(connection: Connection, bank: int) -> None:
     """Revoke the releases that no row uses, so that editing a row revives none."""
-    if (policy := lock_policy(connection, bank)).is_enforced:
-        hits, payments = load_decisions(connection, bank)
-        used = {*hits.values(), *(release.sentence for release in payments)}
-        if unused := sorted(policy.list_released_sentences() - used):
-            request_change(connection, bank, Revocation(unused))
+    if lock_policy(connection, bank).is_enforced:
+        unused = set(iter_released_sentences(connection, bank))
+        unused.difference_update(sentence for _, sentence in iter_clearances(connection, bank))
+        unused.difference_update(item.sentence for item in load_payment_releases(connection, bank))
+        if unused:
+            request_change(connection, bank, Revocation(sorted(unused)))
 
 
 def void_signatures(connection: Connection) -> None:

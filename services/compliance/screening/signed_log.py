@@ -1,6 +1,7 @@
 """Stores each bank's screening log (`policy`), and the proposals that wait for signatures."""
 
 import re
+from collections.abc import Iterator
 from contextlib import suppress
 from copy import copy
 from hashlib import sha256
@@ -15,9 +16,11 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.compliance.screening.policy import (
     Change,
     Entry,
+    EntryReader,
     Policy,
     Release,
     get_subject,
+    list_sentences,
 )
 from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.database.tables.screening import LOG, PROPOSALS
@@ -55,22 +58,45 @@ def read_policy(connection: Connection, bank: int) -> Policy:
     if not inspect(connection).has_table(LOG.name):  # a command can precede the migration
         return Policy()
     policy = known = _find_verified_state(connection, bank)
-    query = select(LOG.c.number, LOG.c.content).filter_by(bank=bank)
-    query = query.order_by(LOG.c.number).limit(PAGE_SIZE)
-    while rows := connection.execute(query.where(LOG.c.number > policy.length)).all():
+    for number, content in _iter_entries(connection, bank, known.length):
         if policy is known:
             policy = Policy(*map(copy, msgspec.structs.astuple(known)))
-        for number, content in rows:
-            try:
-                if number != policy.length + 1:
-                    raise ValueError("follows a gap")
-                policy.append(content)
-            except (ValueError, msgspec.DecodeError) as error:
-                return Policy(error=f"entry {number} is invalid ({error})")
+        try:
+            if number != policy.length + 1:
+                raise ValueError("follows a gap")
+            policy.append(content)
+        except (ValueError, msgspec.DecodeError) as error:
+            return Policy(error=f"entry {number} is invalid ({error})")
     if policy is not known:
         earlier = _VERIFIED.get(bank, ()) if known.length else ()
         _VERIFIED[bank] = (policy, *earlier)[:STATES_MAX]
     return policy
+
+
+def build_entry_reader(connection: Connection, bank: int) -> EntryReader:
+    query = select(LOG.c.content).filter_by(bank=bank)
+    return lambda number: connection.scalar(query.filter_by(number=number)) or b""
+
+
+def find_trust_error(connection: Connection, bank: int, pin: str) -> str:
+    """Return why a bank's log is not the one that fraud.toml pins, or ""."""
+    return read_policy(connection, bank).find_trust_error(build_entry_reader(connection, bank), pin)
+
+
+def iter_released_sentences(connection: Connection, bank: int) -> Iterator[str]:
+    """Yield the sentence of each release in force, at least once."""
+    policy = read_policy(connection, bank)
+    for _, content in _iter_entries(connection, bank, policy.start_number - 1):
+        with suppress(msgspec.DecodeError):  # an edited entry permits nothing
+            yield from filter(policy.has_release, list_sentences(content))
+
+
+def _iter_entries(connection: Connection, bank: int, after: int) -> Iterator[tuple[int, bytes]]:
+    query = select(LOG.c.number, LOG.c.content).filter_by(bank=bank)
+    query = query.order_by(LOG.c.number).limit(PAGE_SIZE)
+    while rows := connection.execute(query.where(LOG.c.number > after)).all():
+        yield from map(tuple, rows)
+        after = rows[-1].number
 
 
 def _find_verified_state(connection: Connection, bank: int) -> Policy:

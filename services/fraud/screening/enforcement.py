@@ -36,7 +36,7 @@ from tallystick.services.compliance.cases.pending_payments import (
 )
 from tallystick.services.compliance.restrictions import find_customer
 from tallystick.services.compliance.screening.freeze_scope import list_covered_ledger_accounts
-from tallystick.services.compliance.screening.hits import Hit, HitState, load_hits
+from tallystick.services.compliance.screening.hits import Hit, HitState
 from tallystick.services.compliance.screening.lists import list_versions
 from tallystick.services.compliance.screening.requests import (
     extend_request_expiry,
@@ -49,15 +49,15 @@ from tallystick.services.database.queries.protocol_upgrades import (
     read_level,
 )
 from tallystick.services.database.read_snapshot import ReadSnapshot
-from tallystick.services.database.tables.screening import BLOCKED, STOPPED
+from tallystick.services.database.tables.screening import STOPPED
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.screening.amount_blocking import AmountBlocking
-from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
+from tallystick.services.fraud.screening.hit_alerts import record_findings
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
 from tallystick.services.fraud.screening.pending_checks import (
     build_action_id,
     check_pending_payments,
-    describe_pending_payment,
+    link_pending_hits,
 )
 from tallystick.services.fraud.screening.pending_sweep import (
     RESCREENED_BATCHES_PER_SWEEP,
@@ -272,7 +272,9 @@ class HitEnforcement:
         payments = await self._books.run_query(load_pending_payments, bank, batch)
         if not payments:
             return False
-        await self._books.database.write_durably(self._link_hits, bank, payments, hits)
+        await self._books.database.write_durably(
+            link_pending_hits, self._vault, bank, payments, hits, self._clock_ms()
+        )
         await self._block_amounts(
             [payment for payment in payments if actions[payment.digest] is PauseAction.END]
         )
@@ -298,25 +300,6 @@ class HitEnforcement:
             digest: self._screener.signatures.verify_states(snapshot.connection, bank, states)
             for digest, states in find_pending_hits(snapshot, bank, page).items()
         }
-
-    def _link_hits(
-        self,
-        connection: Connection,
-        bank: int,
-        payments: Sequence[BankPayment],
-        hits: dict[bytes, dict[bytes, HitState]],
-    ) -> None:
-        """Record the payments that a hit concerns only through one of their accounts."""
-        now_ms = self._clock_ms()
-        for payment in payments:
-            linked_ids = connection.scalars(select(BLOCKED.c.hit).filter_by(digest=payment.digest))
-            blocked = describe_pending_payment(bank, payment).to_blocked(now_ms)
-            new_ids = hits.get(payment.digest, {}).keys() - set(linked_ids)
-            findings = [
-                Finding(bank, hit.party, hit.matches, payment.payer, blocked)
-                for hit in load_hits(connection, self._vault, bank, new_ids)
-            ]
-            record_findings(connection, self._vault, findings, now_ms)
 
     async def _block_amounts(self, payments: Sequence[BankPayment]) -> None:
         """Block the amounts of held payments before they end, so that the payer never has them.

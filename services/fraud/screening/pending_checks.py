@@ -4,32 +4,36 @@ A payment whose names are lost is paused until they are back. The id of that pau
 so that the ledger itself remembers which pauses need no officer.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, partial
 from secrets import token_bytes
 from typing import Final, NamedTuple
 
-from sqlalchemy import select
+from sqlalchemy import Connection, select
 
 from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.ids import PaymentId
 from tallystick.services.compliance.cases.customer_freezes import find_frozen_payments
 from tallystick.services.compliance.cases.pending_payments import BankPayment, find_paused_digests
+from tallystick.services.compliance.restores.dormant_hits import wake_hits
+from tallystick.services.compliance.screening.hits import load_hits
 from tallystick.services.compliance.screening.lists import list_versions
 from tallystick.services.database.queries.name_lookup import lookup_account_number
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.ledger import id_suffix
+from tallystick.services.database.tables.screening import BLOCKED
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.coverage import is_result_required
 from tallystick.services.fraud.screening.decision import decide_payment, is_clear
-from tallystick.services.fraud.screening.hit_alerts import Finding
+from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.fraud.screening.late_screening import find_unscreened_positions
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
 from tallystick.services.fraud.screening.party_names import read_named_parties
 from tallystick.services.fraud.screening.screener import Screener, list_findings
 from tallystick.services.fraud.screening.signature_check import NotSigned
+from tallystick.services.personal_data.vault import Vault
 
 _AWAITS_NAMES: Final = b"unnamed:"
 
@@ -96,6 +100,30 @@ async def check_pending_payments(
         return checks
 
     return await books.run_query(read_checks), findings
+
+
+def link_pending_hits(
+    connection: Connection,
+    vault: Vault,
+    bank: int,
+    payments: Sequence[BankPayment],
+    hits: Mapping[bytes, Collection[bytes]],
+    now_ms: int,
+) -> None:
+    """Record the payments that a hit concerns only through one of their accounts. Wake their
+    dormant hits, which pause them even if the party is no longer listed.
+    """
+    for payment in payments:
+        hit_ids = set(hits.get(payment.digest, ()))
+        linked_ids = connection.scalars(select(BLOCKED.c.hit).filter_by(digest=payment.digest))
+        blocked = describe_pending_payment(bank, payment).to_blocked(now_ms)
+        findings = [
+            Finding(bank, hit.party, hit.matches, payment.payer, blocked)
+            for hit in load_hits(connection, vault, bank, hit_ids.difference(linked_ids))
+        ]
+        record_findings(connection, vault, findings, now_ms)
+    all_ids = {hit_id for payment in payments for hit_id in hits.get(payment.digest, ())}
+    wake_hits(connection, vault, bank, all_ids, now_ms)
 
 
 def describe_pending_payment(bank: int, payment: BankPayment) -> PaymentToScreen:

@@ -68,19 +68,29 @@ class _DirectoryScan:
     added: list[bytes] = field(default_factory=list)
     missed_after: bytes | None = None
     """The cursor through the entries that were added in bulk, or while no service ran."""
+    is_crowded: bool = False
+    """Whether a late entry could sort below all of `recent`, and so go unnoticed."""
     reported_ms: int = 0
     is_in_force: bool = False
 
-    def note_newest(self, ids: set[bytes]) -> None:
-        """Queue the additions among the newest entries, or start the cursor if there are more."""
+    def note_newest(self, ids: set[bytes], recent_since: bytes) -> None:
+        """Queue the additions among the newest entries, or start the cursor if there are more.
+        It passes them again once no earlier import can still commit.
+        """
+        was_crowded = self.is_crowded
+        self.is_crowded = len(ids) == NEWEST_MAX and min(ids) > recent_since
+        if was_crowded and not self.is_crowded:
+            start = self.full_pass.additions_after
+            self.missed_after = (
+                start if self.missed_after is None else min(start, self.missed_after)
+            )
+        oldest_known = min(self.recent, default=b"")
         new_ids, self.recent = sorted(ids - self.recent), ids
         is_cut_off = len(ids) == NEWEST_MAX and min(ids) in new_ids
         if not is_cut_off and len(self.added) < NEWEST_MAX:
             self.added += new_ids
         elif new_ids:
-            cursor = (
-                self.full_pass.additions_after if self.missed_after is None else self.missed_after
-            )
+            cursor = oldest_known if self.missed_after is None else self.missed_after
             self.missed_after = min(cursor, new_ids[0][:-1])
 
     @property
@@ -206,8 +216,9 @@ class BackgroundScreening:
         scan, read = self._scans.get(bank), self._books.database.read
         recent_since = max(0, self._clock_ms() - LATE_ENTRY_MS).to_bytes(6)
         if scan is None or scan.lists is not lists:
-            scan = self._scans[bank] = await read(_start_scan, bank, lists, scan)
-        scan.note_newest(await read(bank_parties.read_newest_entry_ids, bank, NEWEST_MAX))
+            scan = self._scans[bank] = await read(_start_scan, bank, lists, scan, recent_since)
+        newest_ids = await read(bank_parties.read_newest_entry_ids, bank, NEWEST_MAX)
+        scan.note_newest(newest_ids, recent_since)
         if new_ids := scan.added[:PAGE_SIZE]:
             parties = await self._books.run_query(
                 bank_parties.read_directory_parties, self._vault, bank, new_ids
@@ -216,7 +227,7 @@ class BackgroundScreening:
             del scan.added[:PAGE_SIZE]
         if scan.missed_after is not None:
             scan.missed_after, _ = await self._screen_page(bank, lists, scan.missed_after)
-        if scan.missed_after is None and not scan.added:
+        if scan.missed_after is None and not (scan.added or scan.is_crowded):
             scan.full_pass.additions_after = recent_since
         await self._advance_pass(bank, scan)
         await self._report_progress(bank, scan)
@@ -306,7 +317,11 @@ class BackgroundScreening:
 
 
 def _start_scan(
-    connection: Connection, bank: int, lists: LoadedLists, previous: _DirectoryScan | None
+    connection: Connection,
+    bank: int,
+    lists: LoadedLists,
+    previous: _DirectoryScan | None,
+    recent_since: bytes,
 ) -> _DirectoryScan:
     """Resume the stored pass after a restart, or else begin one where the last one stands."""
     basis = lists.digest, lists.threshold, read_restored_ms(connection)
@@ -315,7 +330,9 @@ def _start_scan(
     if previous is None and last_pass is not None and last_pass.basis == basis:
         return _DirectoryScan(lists, last_pass, recent, missed_after=last_pass.additions_after)
     origin = (last_pass.cursor if last_pass else None) or b""
-    return _DirectoryScan(lists, DirectoryPass(basis, origin, origin), recent)
+    return _DirectoryScan(
+        lists, DirectoryPass(basis, origin, origin, additions_after=recent_since), recent
+    )
 
 
 async def _match_parties(

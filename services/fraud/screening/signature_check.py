@@ -6,6 +6,7 @@ those that no payment has used.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from threading import Lock
 from time import monotonic
 from typing import Final
 
@@ -29,7 +30,11 @@ from tallystick.services.compliance.screening.hits import (
 )
 from tallystick.services.compliance.screening.lists import ListVersion, list_versions
 from tallystick.services.compliance.screening.policy import Policy, Release, Settings
-from tallystick.services.compliance.screening.signed_log import lock_policy, read_policy
+from tallystick.services.compliance.screening.signed_log import (
+    build_entry_reader,
+    lock_policy,
+    read_policy,
+)
 from tallystick.services.compliance.screening.stopped_payments import (
     FINAL_STATES,
     StoppedPayment,
@@ -59,7 +64,8 @@ class SignatureCheck:
     def __init__(self, vault: Vault, pins: Mapping[str, str]) -> None:
         self._vault, self._pins = vault, pins
         self._revoked: set[bytes] = set()
-        """Every revoked release that this process has seen, even if the log is cut back later."""
+        """The revoked releases that this process has seen in a log that was cut back later."""
+        self._switching = Lock()
         self._trusted: dict[int, Policy] = {}
         self._sweeps: dict[int, tuple[str, float]] = {}
         """By bank: the log's epoch at the latest full check, and when the next is due."""
@@ -124,7 +130,8 @@ class SignatureCheck:
         if enforcement.has_message:  # the gateway clears this hit, and the message is screened
             states.pop(derive_hit_id(NO_MESSAGE, payment.digest), None)
         for release in releases.list_payment_releases(payment):
-            if not self._is_signed(self._read_policy(connection, payment.bank), release):
+            policy = self._read_policy(connection, payment.bank)
+            if not self._is_signed(connection, payment.bank, policy, release):
                 self._sweeps.pop(payment.bank, None)
                 return False
         return self.verify_states(connection, payment.bank, states) == states
@@ -136,7 +143,11 @@ class SignatureCheck:
         if not ids or not (policy := self._read_policy(connection, bank)).is_enforced:
             return set()
         hits = load_hits(connection, self._vault, bank, ids)
-        signed = {hit.id for hit in hits if self._is_signed(policy, releases.build_clearance(hit))}
+        signed = {
+            hit.id
+            for hit in hits
+            if self._is_signed(connection, bank, policy, releases.build_clearance(hit))
+        }
         self._refused_hits.update(ids := set(ids) - signed)
         self._refused_hits -= signed
         return ids
@@ -170,12 +181,17 @@ class SignatureCheck:
         policy = self._read_policy(connection, bank)
         if not policy.settings.four_eyes:  # `require_lists` reports a log that is not trusted
             return set(), []
-        hits, payments = releases.load_decisions(connection, bank)
-        suspects = {hit_id for hit_id in hits if not policy.has_release(hits[hit_id])}
-        suspects |= self._refused_hits.intersection(hits)
+        payments = releases.load_payment_releases(connection, bank)
+        suspects = {
+            hit_id
+            for hit_id, sentence in releases.iter_clearances(connection, bank)
+            if hit_id in self._refused_hits or not policy.has_release(sentence)
+        }
         suspects = _omit_credit_hits(connection, suspects)
         return self.find_unsigned_hits(connection, bank, suspects), [
-            payment for release, payment in payments.items() if not self._is_signed(policy, release)
+            payment
+            for release, payment in payments.items()
+            if not self._is_signed(connection, bank, policy, release)
         ]
 
     def _undo(self, connection: Connection, bank: int) -> None:
@@ -205,22 +221,26 @@ class SignatureCheck:
             access_log.append_access_log_entry(connection, access)
             log.error("unsigned screening decisions were undone", bank=bank)
 
-    def _is_signed(self, policy: Policy, release: Release) -> bool:
+    def _is_signed(
+        self, connection: Connection, bank: int, policy: Policy, release: Release
+    ) -> bool:
         is_revoked = policy.identify_release(release.sentence) in self._revoked
-        return releases.is_permitted(policy, release) and not is_revoked
+        return releases.is_permitted(connection, bank, release, policy) and not is_revoked
 
     def _read_policy(self, connection: Connection, bank: int) -> Policy:
         """Return the bank's policy. If its log is not trusted, the result permits nothing."""
         policy = read_policy(connection, bank)
-        if policy is (trusted := self._trusted.get(bank)):
+        if policy is self._trusted.get(bank):
             return policy
         if policy.needs_acceptance:
             return Policy(error="two reviewers have not accepted it yet")
-        if error := policy.find_trust_error(self._pins.get(str(bank), "")):
+        read = build_entry_reader(connection, bank)
+        if error := policy.find_trust_error(read, self._pins.get(str(bank), "")):
             return Policy(error=error)
-        if trusted is None or policy.revoked is not trusted.revoked:
-            self._revoked |= policy.revoked
-        self._trusted[bank] = policy
+        with self._switching:
+            if (previous := self._trusted.get(bank)) and previous.length:
+                self._revoked.update(previous.iter_lost_revocations(policy))
+            self._trusted[bank] = policy
         return policy
 
 

@@ -31,7 +31,6 @@ from tallystick.services.compliance.screening.releases import (
     build_payment_release,
     is_permitted,
 )
-from tallystick.services.compliance.screening.signed_log import read_policy
 from tallystick.services.compliance.screening.stopped_payments import (
     StoppedPayment,
     load_stopped_payments,
@@ -102,8 +101,8 @@ class OrderedReturns:
             load_stopped_payments, *is_due, STOPPED.c.bank == self._reporter.bank
         )
         for payment in payments:
-            policy = await database.read(read_policy, payment.bank)
-            if not is_permitted(policy, build_payment_release("return_payment", payment)):
+            release = build_payment_release("return_payment", payment)
+            if not await database.read(is_permitted, payment.bank, release):
                 continue  # the fraud service undoes it
             refusal = "NARR"
             if (document := await self._books.run_query(self._build_document, payment)) is not None:

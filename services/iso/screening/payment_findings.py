@@ -103,7 +103,7 @@ def find_valid_clearances(
     """Return those of these cleared hits that have the signatures which the bank requires."""
     policy = read_policy(connection, bank)
     hits = load_hits(connection, vault, bank, hit_ids)
-    return {hit.id for hit in hits if is_permitted(policy, build_clearance(hit))}
+    return {hit.id for hit in hits if is_permitted(connection, bank, build_clearance(hit), policy)}
 
 
 def list_attempts_up_to(id_: bytes) -> list[bytes]:

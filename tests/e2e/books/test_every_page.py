@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from msgspec import json
@@ -23,6 +24,7 @@ from tallystick.server.http.middleware import PAGES
 from tallystick.services.books.compliance.controls.pages import USAGE
 from tallystick.services.books.statements.historical_proofs.replay import generate_proofs
 from tallystick.services.books.web.templating import WEB_FOLDER
+from tallystick.services.compliance.cases import hit_batches
 from tallystick.services.compliance.screening.policy import Settings, Start
 from tallystick.services.compliance.screening.signed_log import (
     append_entry,
@@ -350,6 +352,7 @@ def investigate(site: Site) -> None:
         user.open("/access-log", "access_log")
 
 
+@patch.object(hit_batches, "SIGNED_BATCH_LEVEL", 1)  # the tours share a ledger of an earlier level
 def sign_screening_decisions(site: Site) -> None:
     bank, harness = site.bank, site.bank.harness
     case, _, _ = bank.hit(bank.customer(), "Mirela Tovarnik", 41_00)

@@ -134,8 +134,8 @@ class HitBatchDecision(Model):
     refusals=(*_LIST_REFUSALS, RejectReason.BAD_FIELD),
 )
 async def get_open_hits(request: web.Request) -> documents.OpenHits:
-    """List your bank's oldest 2,500 open sanctions hits, and the batches that need a second
-    signature. The token must also have the `read:own` scope.
+    """List your bank's open sanctions hits, and the batches that need a second signature.
+    The token must also have the `read:own` scope.
     """
     deps, officer, query = request.app[BOOKS], _require_officer(request), request[QUERY]
     read, vault, bank = deps.books.database.read, deps.books.keys, officer.bank

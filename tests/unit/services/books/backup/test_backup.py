@@ -5,7 +5,7 @@ import shutil
 import sqlite3
 from contextlib import closing
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 from sqlalchemy import text
@@ -23,6 +23,7 @@ from tallystick.services.database.store import notes
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.personal_data.identifiers import ledger_account_identifier, name_identifier
 from tallystick.services.personal_data.record_kinds import RecordKind
+from tallystick.services.sql import row_spool
 from tallystick.services.sql.connections import open_database
 from tests.books.customers import BANK_VIEWER
 from tests.books.purges import purge_now
@@ -304,6 +305,12 @@ async def test_restore_keeps_newer_sanctions_lists_and_confirmations(site):
         ids = await books.database.write_durably(write_before_backup, books.keys)
         backup = await asyncio.to_thread(site.back_up)
         await books.database.write_durably(write_after_backup)
+    full_disk = Mock(return_value=Mock(write=Mock(side_effect=OSError("disk full"))))
+    with (
+        patch.object(row_spool, "SpooledTemporaryFile", full_disk),
+        pytest.raises(OperationalError, match="TMPDIR"),
+    ):
+        await site.restore(backup)
     for _ in range(2):  # a restore can be repeated
         assert (await site.restore(backup)).screening == (2, 1, True, 0)
     async with site.running() as books:

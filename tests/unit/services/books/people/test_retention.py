@@ -24,6 +24,7 @@ from tallystick.services.compliance.alerts import AlertSource, NewAlert, raise_a
 from tallystick.services.compliance.screening import hits
 from tallystick.services.database.tables.gateway import MESSAGES
 from tallystick.services.database.tables.restores import RESTORES
+from tallystick.services.database.tables.screening import HITS
 from tallystick.services.iso.store.needed_messages import has_needed_messages
 from tallystick.services.iso.store.outbox_store import OutboxEntry, add_entries
 from tallystick.services.personal_data.identifiers import iban_identifier, ledger_account_identifier
@@ -227,3 +228,11 @@ async def test_job_starts_once_a_night_and_its_failure_raises_an_alert(bank, mon
     bank.vault.destroy_keys(bank.vault.search_persons(BAKER[1]))
     with pytest.raises(OperationalError, match="personal-data repair"):
         await nightly_job.run_nightly_job(bank.books, KINDS, build_run(bank), 0)
+
+
+async def test_cleared_hit_that_a_restore_left_dormant_expires(bank):
+    party = hits.ScreenedParty(ERIKA[0], "debtor", iban_identifier(ERIKA[1]))
+    await bank.database.write(hits.add_hit, bank.vault, ALDER, party, (), 1)
+    await execute(bank, update(HITS).values(is_dormant=True))
+    await advance(bank)
+    assert (await build_run(bank, is_dry_run=True).run()).erased == 2

@@ -3,12 +3,14 @@
 from contextlib import contextmanager
 from itertools import count
 
-from sqlalchemy import Engine, event, insert, select
+from sqlalchemy import Engine, event, insert, select, update
 
 from tallystick.services.compliance.cases.closing import close_cleared_cases
+from tallystick.services.compliance.cases.pending_payments import find_pending_hits
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.database.tables.cases import CASES
 from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
+from tests.books.ledgers import ALDER
 from tests.books.receiving_bank import open_receiving_bank
 from tests.books.silent_restores import start_witness
 
@@ -28,6 +30,7 @@ def copy_history(connection):
             for number in range(100, 100 + COPIES)
         ]
         connection.execute(insert(table), copies)
+    connection.execute(update(HITS).values(account=HITS.c.id))
 
 
 @contextmanager
@@ -71,6 +74,25 @@ def test_no_statement_reads_the_cleared_hits(tmp_path):
         gateway.bank.import_name(NAME)
         handle_hit(gateway)
         gateway.run(gateway.database.write(copy_history))
+        gateway.bank.queue(gateway.birch, 1)
+        gateway.harness.index_new_blocks()
         with record_scans() as scans:
+            assert gateway.run(gateway.harness.books.run_query(find_pending_hits, ALDER)) == {}
             handle_hit(gateway)
         assert not scans, "\n".join(scans)
+
+
+def test_dormant_hit_that_pauses_a_payment_reaches_the_officers(tmp_path):
+    with open_receiving_bank(tmp_path) as gateway:
+        bank, payee = gateway.bank, gateway.ledger.open(ALDER)
+        bank.name(payee, NAME)
+        bank.queue(payee, 1)
+        gateway.harness.index_new_blocks()
+        bank.publish(NAME)
+        bank.entries.clear()
+        bank.publish("ANOTHER, Person")
+        sleep = update(HITS).values(is_dormant=True)
+        gateway.run(gateway.database.write(lambda connection: connection.execute(sleep).rowcount))
+        gateway.restart()
+        bank.enforce()
+        assert bank.read_json("/v1/hits")["total"] == 1

@@ -1,25 +1,47 @@
 """Officers sort hits and decide them together, and decided hits then cost nothing."""
 
-import pytest
+import tracemalloc
 
-from tallystick.common import layered_map
+import msgspec
+import pytest
+from sqlalchemy import update
+
 from tallystick.network.wire.errors import Refused
-from tallystick.services.compliance.cases import hit_batches
+from tallystick.services.books.backup.screening_state import (
+    merge_screening_state,
+    read_lists_and_hits,
+)
+from tallystick.services.compliance.cases import hit_batches, hit_queue
 from tallystick.services.compliance.cases.actions import CaseAction, CaseChange, change_case
 from tallystick.services.compliance.cases.closing import close_cleared_cases
 from tallystick.services.compliance.cases.filing import file_alerts
 from tallystick.services.compliance.cases.hit_queue import HitOrder, list_open_hits
 from tallystick.services.compliance.cases.queries import CaseQuery, list_cases
 from tallystick.services.compliance.cases.views import CaseOutcome
-from tallystick.services.compliance.restores.reopening import reopen_decisions
-from tallystick.services.compliance.screening import policy, signed_log
+from tallystick.services.compliance.screening import hits, policy, signed_log
 from tallystick.services.compliance.screening.hits import ScreenedParty
+from tallystick.services.database.tables.screening import LOG
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
+from tallystick.services.sql import batches, row_spool
 from tests.books.ledgers import ALDER
 from tests.unit.services.fraud.screening.review_desk import OFFICER, OLGA, OMAR, desk, sign
-from tests.unit.services.fraud.screening.screening_requests import bank, parties
+from tests.unit.services.fraud.screening.screening_bank import screening_bank
+from tests.unit.services.fraud.screening.screening_requests import parties
 
-__all__ = ["bank", "desk", "parties"]  # fixtures
+__all__ = ["desk", "parties"]  # fixtures
+
+
+@pytest.fixture(scope="module")
+def ledger(parties):
+    for level in range(2, 11):
+        parties.fake_ledger.raise_level(level)
+    return parties.fake_ledger
+
+
+@pytest.fixture
+async def bank(ledger, database, tmp_path):
+    async with screening_bank(database, ledger, tmp_path) as instance:
+        yield instance
 
 
 async def add_hits(desk, count):
@@ -49,8 +71,7 @@ async def list_open_cases(desk):
     return sorted(case.number for case in page.cases)
 
 
-async def test_each_reviewer_signs_a_full_batch_once(desk, monkeypatch):
-    monkeypatch.setattr(layered_map, "RECENT_MAX", 2)
+async def test_each_reviewer_signs_a_full_batch_once(desk):
     findings, ids = await add_hits(desk, 100)
     with pytest.raises(Refused, match="1 to 100"):
         await clear_batch(desk, [*ids, ids[0]], OLGA)
@@ -78,16 +99,30 @@ async def test_signature_covers_exactly_its_hits_until_one_is_decided(desk, monk
     with pytest.raises(Refused, match="no open hit"):
         await clear_batch(desk, ids, OMAR, ids[1:])
     assert await clear_batch(desk, ids[1:], OMAR) == 2
-    monkeypatch.setattr(hit_batches, "is_earlier_release_connected", lambda _: True)
-    with pytest.raises(Refused, match="earlier release"):
-        await clear_batch(desk, ids[1:], OLGA)
+    for name, value in ("is_earlier_release_connected", True), ("get_protocol_level", 9):
+        with monkeypatch.context() as patch:
+            patch.setattr(hit_batches, name, lambda _, value=value: value)
+            with pytest.raises(Refused, match="level 10, and no service of an earlier release"):
+                await clear_batch(desk, ids[1:], OLGA)
+
+
+async def test_pages_reach_every_hit_in_every_order(desk, monkeypatch):
+    await add_hits(desk, 4)
+    monkeypatch.setattr(hit_queue, "SORTED_MAX", 3)
+    monkeypatch.setattr(hit_queue, "BATCH_HITS_MAX", 2)
+    for order in HitOrder:
+        ids, offset = [], 0
+        while offset is not None:
+            page, _, offset = await desk.read(list_open_hits, desk.bank.vault, ALDER, order, offset)
+            ids += [item.hit.id for item in page]
+        assert len(ids) == len(set(ids)) == 5
 
 
 async def test_case_closes_unless_it_has_a_note_or_an_unfinished_payment(desk):
-    await add_hits(desk, 3)
+    await add_hits(desk, 4)
     books, queued = desk.bank.books, {item.case_number: item for item in await list_queue(desk)}
     await change_case(books, OFFICER, 2, CaseChange(CaseAction.NOTE, "Odd invoices."), 2)
-    for signer, numbers in (OLGA, [1, 2, 3, 4]), (OMAR, [1, 2]):
+    for signer, numbers in (OLGA, [1, 2, 3, 4, 5]), (OMAR, [1, 2]):
         await clear_batch(desk, [item.hit.id.hex() for item in queued.values()], signer)
         assert await list_open_cases(desk) == numbers
     # A program that does not expect the closing can still decide the case or reverse its hit.
@@ -95,15 +130,22 @@ async def test_case_closes_unless_it_has_a_note_or_an_unfinished_payment(desk):
     await change_case(books, OFFICER, 3, closing, 4)
     reversal = CaseChange(CaseAction.CONFIRM_HIT, "News.", alert=queued[4].alert)
     await change_case(books, OFFICER, 4, reversal, 4)
-    assert await list_open_cases(desk) == [1, 2, 4]
+    await change_case(books, OFFICER, 5, CaseChange(CaseAction.NOTE, "Odd invoices."), 4)
+    assert await list_open_cases(desk) == [1, 2, 4, 5]
 
 
-async def test_restore_asks_for_a_decision_only_before_the_partys_next_payment(desk):
+async def test_restore_asks_for_a_decision_only_before_the_partys_next_payment(desk, monkeypatch):
     findings, ids = await add_hits(desk, 3)
     for signer in OLGA, OMAR:
         await clear_batch(desk, ids, signer)
     assert await list_open_cases(desk) == [1]
-    await desk.write(reopen_decisions, desk.bank.vault, 5)
+    with monkeypatch.context() as patch:
+        for module in batches, hits, row_spool:
+            patch.setattr(module, "VALUES_PER_QUERY_MAX", 2)
+        patch.setattr(row_spool, "MEMORY_BYTES_MAX", 1)
+        patch.delattr(hits, "_CONTENT")  # no hit is decrypted
+        replaced = await desk.read(read_lists_and_hits)
+        await desk.write(merge_screening_state, desk.bank.vault, replaced)
     await desk.write(record_findings, desk.bank.vault, findings, 6)  # as rescreening does
     assert (len(await list_queue(desk)), await list_open_cases(desk)) == (1, [1])
     states = await desk.read(desk.bank.screener.read_party_states, findings)
@@ -117,7 +159,33 @@ async def test_start_verifies_no_clearance_until_it_is_used(desk, monkeypatch):
     await desk.clear(OLGA, OMAR)
     monkeypatch.setattr(signed_log, "_VERIFIED", {})
     with monkeypatch.context() as patch:
-        patch.delattr(policy, "verify_spend_signature")
+        patch.delattr(policy, "_verify_signature")
         await desk.restart()
         await desk.sweep()
     assert await desk.is_hit() is False
+
+
+async def test_entry_that_is_edited_after_the_start_permits_nothing(desk):
+    await desk.clear(OLGA, OMAR)
+    assert await desk.is_hit() is False
+    state = await desk.read(signed_log.read_policy, ALDER)
+    await desk.execute(update(LOG).filter_by(number=state.length).values(content=b"edited"))
+    assert await desk.is_hit() is None
+    await desk.sweep()
+    assert await desk.is_hit()
+
+
+def test_log_keeps_under_a_hundred_bytes_for_each_decision():
+    def append(change, *signatures):
+        state.append(msgspec.msgpack.encode(policy.Entry(change, [*signatures], state.head)))
+
+    state, sentences = policy.Policy(), [f"Clear {number}." for number in range(2_000)]
+    append(policy.Start({}, policy.Settings(True), {}, {}, b""))
+    tracemalloc.start()
+    for sentence in sentences:
+        append(policy.Release(sentence, bytes(32)), bytes(64), bytes(64))
+    append(policy.Revocation(sentences[1:]))
+    size, _ = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert size < 100 * 2 * len(sentences)
+    assert list(filter(state.has_release, sentences)) == sentences[:1]

@@ -144,6 +144,21 @@ async def test_more_new_entries_than_one_step_compares_are_all_screened(bank, pa
     assert len(await bank.read_alerts()) == 3
 
 
+async def test_entry_that_commits_behind_a_large_import_is_screened(bank, parties, monkeypatch):
+    monkeypatch.setattr(rescreening, "NEWEST_MAX", 2)
+    ledger = parties.fake_ledger
+    await bank.publish_list(VARNIK)
+    await bank.run_until_idle()
+    for holder, name in (parties.own, "Ada"), (parties.payee, "Bo"):
+        await bank.name(holder, name)
+    await bank.run_until_idle()
+    monkeypatch.setattr(ledger, "now_ms", ledger.now_ms - 1)
+    await bank.name(parties.twin, "Oskel Varnik")
+    ledger.now_ms += rescreening.LATE_ENTRY_MS + 2
+    await bank.run_until_idle()
+    assert len(await bank.read_alerts()) == 1
+
+
 async def test_clean_result_is_cached_until_entry_or_list_changes(bank, parties, monkeypatch):
     await bank.name(parties.payee, "Corner Bakery", CREDITOR_IBAN)
     await bank.name(parties.twin, "Brineholm Bank")
