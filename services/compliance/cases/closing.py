@@ -12,6 +12,7 @@ from tallystick.services.compliance.alerts import alert_id
 from tallystick.services.compliance.cases.blocked_amount_queries import list_candidate_amounts
 from tallystick.services.compliance.cases.hit_decisions import load_case_hits
 from tallystick.services.compliance.cases.hit_queries import find_open_alerts
+from tallystick.services.compliance.cases.payment_enforcement import read_enforcements
 from tallystick.services.compliance.cases.queries import require_case
 from tallystick.services.compliance.cases.store import CaseKey, EventKind, NewEvent, append_event
 from tallystick.services.compliance.cases.views import CaseOutcome
@@ -116,6 +117,8 @@ def _assess_case(snapshot: ReadSnapshot, vault: Vault, key: CaseKey) -> _Readine
         )
     ):
         return _Readiness.AWAITS_MONEY
+    if any(item.has_freeze_instead for item in read_enforcements(snapshot, payments)):
+        return _Readiness.NEEDS_OFFICER
     return _Readiness.READY
 
 

@@ -10,6 +10,7 @@ from sqlalchemy import Connection, Select, Table, func, select, update
 
 from tallystick.common.errors import require_present
 from tallystick.contracts.aml.profile import STOPS_DEBITS
+from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.compliance.restrictions import list_active_restrictions
 from tallystick.services.compliance.screening.freeze_scope import (
@@ -25,6 +26,7 @@ from tallystick.services.database.queries.bank_accounts import list_pooled_accou
 from tallystick.services.database.queries.customer_names import find_customer_name
 from tallystick.services.database.queries.filters import LIMIT_MAX
 from tallystick.services.database.queries.name_lookup import load_parties_by_account
+from tallystick.services.database.queries.restriction_lookup import reference_condition
 from tallystick.services.database.queries.versions import ControlQuery
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.controls import HAS_STOP_FLAG
@@ -102,6 +104,14 @@ def has_freeze(snapshot: ReadSnapshot, bank: int, reference: bytes) -> bool:
     query = select(snapshot.tables.controls.restrictions).where(HAS_STOP_FLAG)
     query = query.filter_by(bank=bank, ended=None, reference=reference)
     return snapshot.connection.execute(query.limit(1)).first() is not None
+
+
+def has_plain_freeze(snapshot: ReadSnapshot, bank: int, account: bytes) -> bool:
+    """Return whether the bank stops an account's debits without a reference."""
+    table = snapshot.tables.controls.restrictions
+    query = select(table.c.flags).filter_by(ended=None, by_authority=False)
+    query = query.where(reference_condition(table, bank, account, [ZERO]))
+    return any(flags & STOPS_DEBITS for flags in snapshot.connection.scalars(query).all())
 
 
 def read_credit_freezes(snapshot: ReadSnapshot, bank: int) -> dict[bytes, int]:

@@ -14,11 +14,13 @@ from sqlalchemy import ColumnElement, Row, select
 
 from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
 from tallystick.network.proofs.governance_records import ISSUER
+from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, OUTCOME, Status
 from tallystick.network.proofs.uetr_ids import derive_return_ids
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Restrict, Seize
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
+from tallystick.services.compliance.cases.freezes import has_plain_freeze
 from tallystick.services.compliance.cases.unlisted_hits import NO_MESSAGE, derive_hit_id
 from tallystick.services.compliance.screening.hits import HitState
 from tallystick.services.compliance.screening.requests import inbound_message_key
@@ -35,12 +37,17 @@ from tallystick.services.database.queries.bank_accounts import (
     get_role_holders,
     list_pooled_accounts,
 )
+from tallystick.services.database.queries.name_lookup import (
+    lookup_account_number,
+    lookup_asset_number,
+)
 from tallystick.services.database.queries.protocol_upgrades import read_level
 from tallystick.services.database.queries.rejection_advice import describe_reason_code
 from tallystick.services.database.queries.restriction_lookup import (
     reference_condition,
     sum_restrictions,
 )
+from tallystick.services.database.queries.running_totals import fetch_running_totals
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.database.tables.screening import REQUESTS
@@ -56,6 +63,10 @@ _NOT_BLOCKED: Final = (
 )
 _NOT_RETURNED: Final = "The return has not settled yet."
 _NOT_RELEASED: Final = "The payment is not released yet."
+_STILL_FROZEN: Final = (
+    "The account's debits are still stopped. Unless there is another reason, reviewers must lift "
+    "that on its controls page."
+)
 _BY_HAND: Final = (
     "A reviewer can block it with `tallystick controls block` and its reference, except on a root "
     "account."
@@ -85,6 +96,10 @@ class Enforcement:
     """Whether the gateway can write a pacs.004 that identifies this payment."""
     needs_permission: bool = True
     """Whether the ledger decides which payments the attester blocks, as it does below level 10."""
+    is_unfunded_debit: bool = False
+    """Whether it left the queue unfunded, so that a block would take other customers' money."""
+    has_freeze_instead: bool = False
+    """Whether the amount was never blocked in full, and a plain freeze stops the account."""
     is_withdrawal: bool = False
     """Whether it was paid to the issuer's account, and so may have been paid out in an RTGS."""
 
@@ -110,12 +125,6 @@ class Enforcement:
             return self.payment.state == "held"
         # The ledger itself blocks what a customer has when it declines their payment.
         return self.outcome == "failed" and (self.was_pending or self.is_pooled)
-
-    @property
-    def is_unfunded_debit(self) -> bool:
-        """Whether a block would now take other customers' money, and the ledger would allow it."""
-        is_unfunded = self.payment.refusal == UNFUNDED and not self.payment.is_incoming
-        return is_unfunded and not self.needs_permission
 
     @property
     def is_in_progress(self) -> bool:
@@ -144,7 +153,7 @@ class Enforcement:
         """Return what the ledger has not done yet and why, or "" if nothing is outstanding."""
         payment = self.payment
         if payment.state in FINAL_STATES:
-            return ""
+            return _STILL_FROZEN if self.has_freeze_instead and self.is_cleared else ""
         if self.lacks_block:
             return self._describe_missing_block()
         if payment.is_incoming:
@@ -174,6 +183,8 @@ class Enforcement:
             return f"{cause} The fraud service blocks it once the account has enough free funds."
         if refusal:
             cause = describe_reason_code(refusal)
+            if self.has_freeze_instead:
+                cause += " The account's debits are stopped instead."
             return f"The ledger refused to block the amount. {cause} {_BY_HAND}"
         return _NOT_BLOCKED
 
@@ -229,7 +240,7 @@ def _read_traces(
 ) -> Enforcement:
     connection = snapshot.connection
     waits = snapshot.tables.waits.c
-    wait = connection.execute(select(waits.ended).filter_by(digest=payment.digest)).first()
+    wait_states = connection.scalars(select(waits.state).filter_by(digest=payment.digest)).all()
     request_key = inbound_message_key(payment.payer, payment.payment)
     request_query = select(REQUESTS.c.bank).filter_by(key=request_key)
     pooled_accounts = list_pooled_accounts(snapshot, payment.bank)
@@ -248,12 +259,19 @@ def _read_traces(
         and payment.account not in pooled_accounts
         and payment.account == get_role_holders(snapshot, payment.bank).get(ISSUER)
     )
+    is_pooled = payment.account in pooled_accounts
+    is_unfunded_debit = has_freeze_instead = False
+    if not needs_permission and placed_minor < payment.amount_minor:
+        if not is_pooled:
+            has_freeze_instead = has_plain_freeze(snapshot, payment.bank, payment.account)
+        elif not payment.is_incoming and outcome == "failed" and PendingState.QUEUED in wait_states:
+            is_unfunded_debit = not _was_funded(snapshot, payment, position)
     return Enforcement(
         payment=payment,
         hits=hits,
         outcome="failed" if is_overtaken else outcome,
-        was_pending=wait is not None or (is_overtaken and payment.account not in pooled_accounts),
-        is_pooled=payment.account in pooled_accounts,
+        was_pending=bool(wait_states) or (is_overtaken and not is_pooled),
+        is_pooled=is_pooled,
         has_message=has_message,
         is_returnable=is_returnable,
         placed_minor=placed_minor,
@@ -261,6 +279,8 @@ def _read_traces(
         seized_minor=seized_minor,
         read_free_minor=partial(read_free, payment.bank, payment.account, payment.asset),
         needs_permission=needs_permission,
+        is_unfunded_debit=is_unfunded_debit,
+        has_freeze_instead=has_freeze_instead,
         is_withdrawal=is_withdrawal,
     )
 
@@ -383,6 +403,16 @@ def _read_blocks(
         sum(row.amount_minor for row in versions if row.ended is None),
         seized_minor,
     )
+
+
+def _was_funded(snapshot: ReadSnapshot, payment: StoppedPayment, position: int) -> bool:
+    """Return whether the account's free funds covered a payment at a ledger position."""
+    groups = sum_restrictions(snapshot.connection, snapshot.tables, payment.account, position)
+    blocked_minor = sum(group.amount_minor for group in groups if group.asset == payment.asset)
+    account = lookup_account_number(snapshot, payment.account)
+    asset = lookup_asset_number(snapshot, payment.asset)
+    balance_minor = fetch_running_totals(snapshot, account, asset, position).balance_minor
+    return payment.amount_minor <= balance_minor - blocked_minor
 
 
 def _read_free_minor(snapshot: ReadSnapshot, bank: int, account: bytes, asset: str) -> int:

@@ -26,16 +26,23 @@ def reference_condition(
 
 
 def sum_restrictions(
-    connection: Connection, tables: Tables, account: bytes
+    connection: Connection, tables: Tables, account: bytes, position: int | None = None
 ) -> list[RestrictionGroup]:
-    """Return the number and the blocked amount of an account's restrictions in force."""
+    """Return the number and the blocked amount of an account's restrictions in force, now or after
+    a ledger position.
+    """
     columns = tables.controls.restrictions.c
     keys = columns.by_authority, columns.asset
     # A reviewer can block any amount, and SQLite fails on a sum beyond 64 bits.
     high_sum = func.sum(columns.amount_minor.op(">>")(literal_column("32")))
     low_sum = func.sum(columns.amount_minor % 2**32)
     query = select(*keys, func.count(), high_sum, low_sum).group_by(*keys)
-    query = query.where(columns.subject == account, columns.ended.is_(None), columns.flags != 0)
+    is_in_force: ColumnElement[bool] = columns.ended.is_(None)
+    if position is not None:  # `+ 0` keeps the database from walking all accounts' rows
+        is_in_force = (columns.position + 0 <= position) & (
+            is_in_force | (columns.ended > position)
+        )
+    query = query.where(columns.subject == account, is_in_force, columns.flags != 0)
     return [
         RestrictionGroup(by_authority, asset, entries, (int(high) << 32) + int(low))
         for by_authority, asset, entries, high, low in connection.execute(query)

@@ -4,10 +4,10 @@ Each step follows from the hits and from what the books have indexed (`cases.pay
 A payment's state changes only after the ledger has done its part, so any step can be repeated.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from sqlalchemy import Connection, select, update
+from sqlalchemy import Connection, case, select, update
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.wire.reason_codes import RejectReason
@@ -36,6 +36,7 @@ from tallystick.services.database.queries.protocol_upgrades import read_level
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.database.tables.screening import REQUESTS, STOPPED
+from tallystick.services.fraud.screening.plain_freezes import SubmitRestrictions, submit_blocks
 from tallystick.services.fraud.screening.screener import Screener
 from tallystick.services.sql.changes import Topic, announce, change_rows
 
@@ -72,7 +73,7 @@ class AmountBlocking:
         self,
         screener: Screener,
         build_restriction: Callable[[StoppedPayment, bool], Restrict],
-        submit: Callable[[Sequence[Restrict]], Awaitable[list[RejectReason | None]]],
+        submit: SubmitRestrictions,
         clock_ms: Callable[[], int],
     ) -> None:
         """`build_restriction` returns what blocks a payment's amount or, with False, lifts that."""
@@ -111,7 +112,8 @@ class AmountBlocking:
         }
         database = self._books.database
         if drafts := await database.write_durably(self._store_steps, bank, plans, drafts):
-            reasons = await self._submit(list(drafts.values()))
+            freezable = {item.payment.account for item, _ in plans if _may_freeze_instead(item)}
+            reasons = await submit_blocks(self._submit, list(drafts.values()), freezable)
             await database.write_durably(self._store_outcomes, drafts, reasons)
             for (payment, draft), reason in zip(drafts.items(), reasons, strict=True):
                 if draft.add and reason is None and self._is_answered(payment):
@@ -156,7 +158,7 @@ class AmountBlocking:
         plans: Sequence[tuple[Enforcement, _Step]],
         drafts: dict[StoppedPayment, Restrict],
     ) -> dict[StoppedPayment, Restrict]:
-        """Store each step that no decision or new hit has overtaken, and return what they send."""
+        """Store each step that no decision, hit or instance has overtaken, and return its draft."""
         valid_drafts = {}
         lock_access_log_head(connection, bank)
         now_ms = self._clock_ms()
@@ -164,6 +166,9 @@ class AmountBlocking:
             payment = enforcement.payment
             draft = drafts.get(payment)
             if load_payment_hit_states(connection, payment) != enforcement.hits:
+                continue
+            sent_query = select(STOPPED.c.sent_until_ms).filter_by(digest=payment.digest)
+            if connection.scalar(sent_query) != payment.sent_until_ms:
                 continue
             age_ms = now_ms - payment.stopped_ms
             delay_ms = RECHECK_MS if draft else min(RECHECK_MS_MAX, max(RECHECK_MS, age_ms // 20))
@@ -201,13 +206,23 @@ class AmountBlocking:
                 update_payment(connection, payment, refusal="")
                 continue
             is_unfunded = reason is RejectReason.INSUFFICIENT_FUNDS
+            # Only an earlier block can still be ordered, unless another instance has sent one.
+            stored_ms = STOPPED.c.sent_until_ms
+            is_latest = stored_ms == drafts[payment].valid_until_ms
             update_payment(
                 connection,
                 payment,
                 refusal=reason.code,
                 due_ms=self._clock_ms() + (RECHECK_MS if is_unfunded else RECHECK_MS_MAX),
-                sent_until_ms=payment.sent_until_ms,  # only an earlier block can still be ordered
+                sent_until_ms=case((is_latest, payment.sent_until_ms), else_=stored_ms),
             )
+
+
+def _may_freeze_instead(enforcement: Enforcement) -> bool:
+    """Return whether a refused block would leave suspect money with a customer, from level 10."""
+    return (
+        enforcement.lacks_block and not enforcement.is_pooled and not enforcement.needs_permission
+    )
 
 
 def _plan_outgoing(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
@@ -223,16 +238,17 @@ def _plan_outgoing(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
 
 def _plan_block(enforcement: Enforcement) -> _Step:
     payment = enforcement.payment
-    if payment.is_waived or payment.refusal == _FORBIDDEN or enforcement.is_unfunded_debit:
+    if payment.is_waived or payment.refusal == _FORBIDDEN:
         return _Step()
-    # From level 10, a reviewer's smaller block under the same reference is raised.
-    can_raise = enforcement.is_pooled and not enforcement.needs_permission
+    if enforcement.is_unfunded_debit:
+        return _Step(refusal=UNFUNDED)
     if enforcement.placed_minor and (enforcement.seized_minor or not enforcement.lacks_block):
         return _Step()
-    if enforcement.placed_minor and not can_raise:
+    # From level 10, a reviewer's smaller block is raised, or else answered with a freeze.
+    if enforcement.placed_minor and enforcement.needs_permission:
         return _Step(refusal=_FORBIDDEN)  # as the ledger would respond
     # On a bank's own account, a block needs free funds for all of it.
-    # An outgoing payment is tried once anyway, because from level 9 funds may never help.
+    # An outgoing payment is tried once anyway, because at level 9 funds may never help.
     # From level 10, so is an incoming one, which saves adding up all other blocks.
     missing_minor = payment.amount_minor - enforcement.blocked_minor
     may_wait = payment.refusal == UNFUNDED or (payment.is_incoming and enforcement.needs_permission)

@@ -2,11 +2,12 @@
 
 import asyncio
 from collections import Counter
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from sqlalchemy import insert, select
 
+from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank import checks
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire import bounds
@@ -157,6 +158,27 @@ async def test_lookup_of_a_hold_is_deferred_until_its_turn_while_books_are_curre
     assert await defer(5_000, 5_000) == 5_000
     assert await defer(5_000, 500_000, lag_ms=120_000) == 5_000
     assert await defer(CLAIM_MS, 500_000) == CLAIM_MS
+
+
+async def test_lookups_are_deferred_each_second_while_holds_are_many_and_after_an_outage(
+    monkeypatch,
+):
+    few, interval_s = held_rechecks.POLLED_HOLDS_MAX, held_rechecks.COUNT_INTERVAL_S
+    counts = [few, OperationalError("down"), few + 1, few + 1, few, asyncio.CancelledError]
+    delays_s, times_s = [], []
+
+    async def defer(_):
+        times_s.append(sum(delays_s))
+
+    monkeypatch.setattr(
+        held_rechecks, "asyncio", Mock(sleep=AsyncMock(side_effect=delays_s.append))
+    )
+    monkeypatch.setattr(held_rechecks.HeldRechecks, "defer_lookups", defer)
+    books = Mock(run_query=AsyncMock(side_effect=counts))
+    with pytest.raises(asyncio.CancelledError):
+        await held_rechecks.HeldRechecks(books, b"account", Mock()).run()
+    assert times_s == list(range(3 * interval_s, 5 * interval_s))
+    books.run_query.assert_awaited_with(waiting_room.count_holds, b"account")
 
 
 @pytest.mark.parametrize(

@@ -68,9 +68,11 @@ def pass_deadline(gateway):
         gateway.ledger.seal()
 
 
-def lift_block(gateway, reference):
+def lift_block(gateway, reference, holder=None):
     fields = {"reference": reference, "lift": int(RestrictionFlag.BLOCK_AMOUNT)}
-    lift = gateway.scenario.make_restriction(gateway.bank.root, gateway.account, 0, **fields)
+    lift = gateway.scenario.make_restriction(
+        gateway.bank.root, holder or gateway.account, 0, **fields
+    )
     gateway.scenario.seal("lifted", lift)
     gateway.harness.index_new_blocks()
 

@@ -11,9 +11,11 @@ from tallystick.deploy.compliance.checks import _BankChecks
 from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.services.compliance.cases.closing import close_cleared_cases
 from tallystick.services.compliance.cases.customer_freezes import read_freezes
 from tallystick.services.compliance.cases.freezes import freeze_reference, read_credit_freezes
 from tallystick.services.compliance.restrictions import find_active_restrictions
+from tallystick.services.compliance.screening.stopped_payments import update_payment
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.screening.enforcement import VALID_MS
 from tallystick.services.iso.payment import waiting_room
@@ -118,6 +120,57 @@ def test_obstructed_freeze_uses_the_plain_reference(gateway, name, is_full):
     assert "Still restricted" in bank.sign_in().open(case).text
 
 
+@pytest.mark.parametrize(("name", "is_full"), [("Jorun Askevold", True), ("Ketil Obrandy", False)])
+def test_obstructed_block_stops_a_customers_debits_until_reviewers_lift_that(
+    gateway, name, is_full
+):
+    bank, scenario, customer = gateway.bank, gateway.scenario, gateway.bank.customer()
+    bank.import_name(name)
+    incoming = gateway.announce(name, customer)
+    block_cents(gateway, customer, ALL_PLACES if is_full else [scenario.digest(incoming.raw)])
+    scenario.seal("received", incoming.raw)
+    gateway.work(rounds=2)
+    spending = scenario.make_instruction(customer, (customer, gateway.birch, "USD", 1))
+    assert gateway.ledger.seal(spending)[0].reason
+    assert "debits are stopped instead" in bank.sign_in().open(bank.find_hit(name)[0]).text
+
+    bank.decide(name, "clear_hit")
+    if not is_full:
+        lift_block(gateway, scenario.digest(incoming.raw), customer)
+    gateway.work(pause_ms=VALID_MS)
+    assert gateway.is_delivered(incoming)
+    gateway.run(close_cleared_cases(gateway.harness.books, 2**60))
+    assert "keeps the case open" in gateway.close_case(name, "false_positive").text
+    lift = scenario.make_restriction(bank.root, customer, 0, lift=int(RestrictionFlag.NO_DEBITS))
+    scenario.seal("lifted", lift)
+    gateway.harness.index_new_blocks()
+    assert gateway.close_case(name, "false_positive").status == 303
+
+
+def test_step_is_dropped_if_another_instance_has_sent_a_block_meanwhile(gateway, monkeypatch):
+    name, blocking = "Liv Marrowgate", gateway.bank.enforcement._blocking
+    store_steps = blocking._store_steps
+
+    def overtake(connection, bank, plans, drafts):
+        for payment, draft in drafts.items():
+            update_payment(connection, payment, sent_until_ms=draft.valid_until_ms)
+        monkeypatch.undo()
+        return store_steps(connection, bank, plans, drafts)
+
+    gateway.bank.import_name(name)
+    incoming = gateway.announce(name)
+    gateway.scenario.seal("received", incoming.raw)
+    monkeypatch.setattr(blocking, "_store_steps", overtake)
+    gateway.work(rounds=2)
+    assert gateway.read_blocked_minor(incoming.raw) == AMOUNT_MINOR
+    gateway.bank.decide(name, "clear_hit")
+    gateway.work()
+    assert not gateway.is_delivered(incoming)
+    pass_deadline(gateway)
+    gateway.work()
+    assert gateway.is_delivered(incoming)
+
+
 def test_reviewer_cannot_hide_an_obstructed_block_on_a_customers_account(gateway):
     def block(asset, amount_minor):
         fields = {"reference": digest, "asset": asset, "amount_minor": amount_minor}
@@ -195,7 +248,7 @@ def test_blocked_money_funds_no_payment_near_the_queues_cap(gateway, monkeypatch
         return gateway.run(gateway.harness.books.run_query(*query)).balances_minor["USD"]
 
     monkeypatch.setattr(waiting_room, "RESERVE", bounds.QUEUE_PAYMENTS_MAX)
-    gateway.scenario.seal("queued", prepare_payment(gateway, "Henrike Aldous", 60_00))
+    gateway.scenario.seal("queued", prepare_payment(gateway, "Henrike Aldous", 99_00))
     before_minor = read_funds_minor()
     block_cents(gateway, gateway.account, [(200).to_bytes(32)])
     assert read_funds_minor() == before_minor - 1

@@ -133,6 +133,19 @@ def test_unfunded_match_is_left_to_a_reviewer_from_level_9(tmp_path, level):
         gateway.work()
         assert gateway.read_blocked_minor(raw) == 0
 
+        # Only the funds at a payment's end count, whatever happens before the service acts.
+        funded = submit_hit(gateway, "Edvane Kurtoglin", 30_00)
+        fund(gateway, 10_00)
+        pass_deadline(gateway)
+        leg = gateway.account, gateway.birch, "USD", 30_00
+        gateway.scenario.seal("spent", gateway.scenario.make_instruction(gateway.account, leg))
+        gateway.work()
+        late = submit_hit(gateway, "Lorcan Theviade", 40_00)
+        pass_deadline(gateway)
+        fund(gateway, 200_00)
+        gateway.work()
+        assert list(map(gateway.read_blocked_minor, (funded, late))) == [30_00, 0]
+
 
 @pytest.mark.parametrize(
     ("name", "is_queued"), [("Brisca Nolvaren", False), ("Edvane Kurtoglin", True)]
