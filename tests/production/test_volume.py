@@ -1,8 +1,9 @@
 """Sanctions controls hold on a settlement account with many blocked amounts and holds.
 
-The account stays crowded, so this test runs last.
+The account stays crowded, so this test runs late. Use `-s` to see the costs.
 """
 
+import json
 import os
 from contextlib import suppress
 from pathlib import Path
@@ -11,6 +12,7 @@ from statistics import median
 
 import pytest
 
+from localnet.network import http_get
 from localnet.payment_hub import Status
 from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.common.time_units import HOUR_MS
@@ -23,7 +25,7 @@ from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.core.tx_builder import build_envelope
 from tests.production.cases import open_attester_wallet
 
-FEW, BATCH_SIZE = 10, 500
+FEW, BATCH_SIZE = 10, 250
 
 
 def measure_cpu_s(action, repetitions):
@@ -48,6 +50,17 @@ def read_cpu_times_s():
     for parent in pids:
         pids += [pid for pid, fields in stats.items() if fields[1] == parent]
     return {pid: sum(map(int, stats[pid][11:13])) / os.sysconf("SC_CLK_TCK") for pid in pids[1:]}
+
+
+def wait_for_scoring(bank):
+    """Wait until the books and the fraud service have no backlog that would count as a cost."""
+    height = bank.party.fetch_status()["height"]
+    wait_until(
+        lambda: json.loads(http_get(bank.fraud_port, "/readyz")[1])["height"] >= height,
+        f"the fraud service of {bank.name} lacks block {height}",
+        5 * TIMEOUT_S,
+        ignoring=OSError,
+    )
 
 
 def submit_in_batches(client, count, build, expected):
@@ -121,7 +134,8 @@ def test_crowded_account_blocks_listed_money_and_pays(production, count, repetit
     for added_count in (FEW, count - FEW):
         hold_cents(bank, other, added_count)
         block_cents(bank, added_count)
-        bank.wait_for_books()
+        wait_for_scoring(bank)
+        wait_for_scoring(other)
         actions = pay, receive_listed_money
         costs_s.append([measure_cpu_s(action, repetitions) for action in actions])
     print(f"CPU seconds to pay and to block, with {FEW} and with {count}: {costs_s}")
