@@ -9,6 +9,7 @@ from tallystick.services.compliance.screening.hits import (
     FROZEN_CUSTOMER,
     ScreenedParty,
     add_hit,
+    clear_hit,
     confirm_hit,
 )
 from tallystick.services.compliance.screening.requests import delete_requests, inbound_message_key
@@ -54,12 +55,18 @@ class ExemptingBank:
         self.gateway.screening.is_instant = lambda _row, message: is_instant(message)
 
     def add_customer(self):
+        return CUSTOMER, self.add_account({CUSTOMER: ""})
+
+    def add_account(self, customer_numbers):
         account, iban = self.gateway.account.account, make_iban()
-        entries = [Payee(CUSTOMER, account, iban)]
+        entries = [
+            Payee(name, account, iban, customer_number=number)
+            for name, number in customer_numbers.items()
+        ]
         assert self.write(
             add_payees, self.gateway.vault, ALDER, entries, [account], "test", 1
         ).added
-        return CUSTOMER, iban
+        return iban
 
     def open_hit(self, party, role="debtor", matches=()):
         mark = iban_identifier(party[1])
@@ -151,3 +158,15 @@ def test_exemption_needs_a_known_customer_who_is_clear_now(bank):
     assert not bank.passes(customer)  # the service has not loaded the list yet
     gateway.run(bank.desk.bank.screener.reload_lists())
     assert not bank.passes(customer)  # nor rescreened the directory
+
+
+def test_exemption_needs_every_joint_holder_to_be_clear(bank):
+    bank.gateway.run(bank.desk.approve())
+    partner = "Tobias Wendling"
+    customer = CUSTOMER, bank.add_account({CUSTOMER: "K1", partner: "K2"})
+    hit = bank.open_hit((partner, bank.add_account({partner: "K2"})))
+    assert not bank.passes(customer)
+    bank.write(clear_hit, ALDER, hit.id.hex(), 2)
+    assert bank.passes(customer)
+    # This holder is listed, but has no hit yet.
+    assert not bank.passes((CUSTOMER, bank.add_account({CUSTOMER: "K1", EXEMPT: "K3"})))
