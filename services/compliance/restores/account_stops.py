@@ -1,15 +1,22 @@
-"""Puts back the freezes and stops of a hub's customers, of which the ledger has no record."""
+"""Preserves the freezes and stops of a hub's customers, of which the ledger has no record."""
 
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, select, update
 
+from tallystick.services.compliance.cases.store import SERVICE_AUTHOR
 from tallystick.services.compliance.cases.unlisted_hits import raise_hit_alert
 from tallystick.services.compliance.screening import hits
 from tallystick.services.compliance.screening.lists import LOST_FREEZE
+from tallystick.services.database.store.access_log import (
+    Access,
+    AccessAction,
+    append_access_log_entry,
+)
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.changes import Topic, change_rows
 
 
 class AccountStop(NamedTuple):
@@ -18,6 +25,16 @@ class AccountStop(NamedTuple):
     hit: bytes
     bank: int
     found_ms: int
+
+
+def stop_debtor(connection: Connection, bank: int, hit_id: bytes, now_ms: int) -> None:
+    """Stop the payments of a hit's party. A new stop is logged, so that its loss is detected."""
+    statement = update(HITS).filter_by(id=hit_id, stops_debtor=None).values(stops_debtor=True)
+    if change_rows(connection, Topic.RECORDS, statement):
+        subject = f"debtor stopped by hit {hit_id.hex()}"
+        append_access_log_entry(
+            connection, Access(bank, now_ms, SERVICE_AUTHOR, AccessAction.CHANGE, subject)
+        )
 
 
 def read_account_stops(

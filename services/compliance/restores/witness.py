@@ -1,6 +1,6 @@
 """Detects that the database has gone back in time without `books restore`.
 
-Every decision, import and freeze extends a bank's access log, which is a hash chain. Each service
+Every decision, import, freeze and stop extends a bank's access log, a hash chain. Each service
 remembers the chains' heads outside the database, and reopens the decisions if one is missing. A
 failover that loses no entry therefore stops no payment.
 """

@@ -13,6 +13,7 @@ from tallystick.services.compliance.alerts import (
     NewAlert,
     raise_alerts,
 )
+from tallystick.services.compliance.restores.account_stops import stop_debtor
 from tallystick.services.compliance.restores.dormant_hits import wake_hits
 from tallystick.services.compliance.screening.hits import (
     BlockedPayment,
@@ -24,7 +25,6 @@ from tallystick.services.compliance.screening.hits import (
     add_hit,
     link_account,
     load_hits_for_people,
-    update_hit,
 )
 from tallystick.services.compliance.screening.requests import (
     attempt_request_key,
@@ -34,6 +34,7 @@ from tallystick.services.compliance.screening.requests import (
     withhold_message,
 )
 from tallystick.services.compliance.screening.stopped_payments import stop_payment
+from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.fraud.screening.decision_scope import covers_match, identify_party
 from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.core.alert_facts import ROLE_FACT
@@ -100,6 +101,14 @@ def read_party_states(
     return {party: read_finding_state(connection, vault, by_party[party]) for party in by_party}
 
 
+def lock_recording(connection: Connection, findings: Sequence[Finding]) -> None:
+    """Take the locks for recording these findings, access logs first, as every decision does."""
+    if findings and connection.dialect.name == "postgresql":
+        for bank in sorted({finding.bank for finding in findings}):
+            lock_access_log_head(connection, bank)
+        connection.execute(select(func.pg_advisory_xact_lock(_RECORDING_LOCK)))
+
+
 def record_findings(
     connection: Connection, vault: Vault, findings: Sequence[Finding], now_ms: int
 ) -> int:
@@ -108,8 +117,7 @@ def record_findings(
     A new hit raises an alert, and so does each payment that involves an uncleared hit. Recording a
     finding again changes nothing.
     """
-    if findings and connection.dialect.name == "postgresql":
-        connection.execute(select(func.pg_advisory_xact_lock(_RECORDING_LOCK)))
+    lock_recording(connection, findings)
     new_hit_count, roles = 0, defaultdict[object, list[str]](list)
     for finding in findings:
         roles[finding.occurrence] += finding.party.role.split(", ")
@@ -146,7 +154,7 @@ def record_findings(
 def _link_payment(connection: Connection, hit: Hit, finding: Finding, now_ms: int) -> None:
     party = finding.party
     if party.is_own and party.is_instant and party.role == "debtor":
-        update_hit(connection, hit.id, stops_debtor=True)
+        stop_debtor(connection, finding.bank, hit.id, now_ms)
     if finding.payment is not None:
         if add_blocked_payment(connection, hit.id, finding.payment):
             stop_payment(connection, finding.bank, finding.payment, finding.foreign_payer)

@@ -35,6 +35,7 @@ from tallystick.services.fraud.screening.decision import (
 )
 from tallystick.services.fraud.screening.hit_alerts import (
     Finding,
+    lock_recording,
     read_party_states,
     record_findings,
 )
@@ -248,6 +249,7 @@ class Screener:
             if pending := list(self._unrecorded):
 
                 def write_findings(connection: Connection) -> None:
+                    lock_recording(connection, [finding for finding, _ in pending])
                     for now_ms, group in groupby(pending, lambda item: item[1]):
                         record_findings(connection, self.vault, [item[0] for item in group], now_ms)
 

@@ -48,7 +48,6 @@ def route_without_instant_payments(gateway, payment):
 
 def reject_instant_payment(gateway):
     run, database, payer = gateway.run, gateway.database, gateway.account.account
-    gateway.bank.import_name(NAME)
     text = build_instant(UETR, gateway.ledger.now_ms).replace("Müller &amp; Söhne", NAME)
     message = parse_single_message(text := text.replace("BANKDEFF", "BANKFRPP"))
     assert run(gateway.returns._intake.ingest_file([text.encode()])).rejection is None
@@ -70,6 +69,7 @@ def is_frozen(gateway):
 
 def test_stop_outlasts_the_setting_until_officers_decide(tmp_path):
     with open_receiving_bank(tmp_path) as gateway:
+        gateway.bank.import_name(NAME)
         payment = reject_instant_payment(gateway)
         assert route_without_instant_payments(gateway, payment) == "MS03"
         unmark = update(HITS).values(stops_debtor=None)  # as an earlier release records it
@@ -82,6 +82,7 @@ def test_stop_outlasts_the_setting_until_officers_decide(tmp_path):
 
 def test_confirming_freezes_the_customer_until_the_hit_is_cleared(tmp_path):
     with open_receiving_bank(tmp_path) as gateway:
+        gateway.bank.import_name(NAME)
         bank, payment = gateway.bank, reject_instant_payment(gateway)
         licence = {"freeze": "no", "no_freeze_reason": "A licence."}
         bank.decide(NAME, "confirm_hit", **licence)
@@ -114,6 +115,9 @@ def test_confirming_freezes_the_customer_until_the_hit_is_cleared(tmp_path):
 @pytest.mark.parametrize("is_store_lost", [False, True])
 def test_restore_keeps_a_stop_or_reports_its_loss(tmp_path, is_store_lost):
     with open_receiving_bank(tmp_path) as gateway:
+        gateway.bank.import_name(NAME)
+        start_witness(gateway)
+        # The backup lacks only the stop, which the books service has not filed in a case.
         restore, payment = back_up(gateway), reject_instant_payment(gateway)
         start_witness(gateway)
         old_state = gateway.run(gateway.database.read(read_lists_and_hits))
