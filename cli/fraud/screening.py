@@ -7,7 +7,6 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated, TypeVar
 
-import msgspec
 import typer
 
 from tallystick.cli.command_groups import command_group
@@ -264,8 +263,16 @@ def check(
         lines += [f"     {reason}" for reason in match.reasons]
         lines += [f"     {label}: {text}" for label, text in match.details]
     documents = [
-        msgspec.structs.asdict(match)
-        | {"fingerprint": match.fingerprint.hex(), "details": dict(match.details)}
+                {
+                    "list_name": match.list_name,
+                    "entry_id": match.entry_id,
+                    "fingerprint": match.fingerprint.hex(),
+                    "listed_name": match.listed_name,
+                    "score": match.score,
+                    "reasons": match.reasons,
+                    "details": dict(match.details),
+                }
+
         for match in matches
     ]
     printable_lines = [strip_control_chars(line) for line in lines] or ["No match."]
