@@ -28,6 +28,7 @@ from localnet.network import (
 from localnet.releases import release_command
 from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.deploy.sandbox import founding
+from tallystick.network.handshake import OBSERVER_ID_MIN
 
 HOST = founding.HOST
 PORTS_PER_PARTY = 6
@@ -228,6 +229,27 @@ class Consortium:
         start_options = ["--join"] if has_pruned else []
         party.start(name, *start_options)
         party.run("network", "launch", "--folder", ".", "--no-start", "--start-only")
+        return party
+
+    def admit_through_host(self, name: str, host: Party) -> Party:
+        """Admit a bank with an observer. Only the governor and one validator's operator act."""
+        node_id = OBSERVER_ID_MIN + len(self.parties)
+        party = self._add_party(name)
+        self.bank_ids[name] = max(self.bank_ids.values()) + 1
+        descriptor, bank = f"../exchange/{name}.descriptor.json", f"--bank-id={self.bank_ids[name]}"
+        invitation, config = f"../exchange/{name}.invitation.json", "--config=node/node.toml"
+        host.run("node", "invite", config, "--out", invitation)
+        via = f"--via={host.folder / 'network.json'}"
+        self._describe(party, invitation, bank, f"--node-id={node_id}", via, "--out", descriptor)
+        self.govern("bank", "admit", descriptor, "--yes")
+        host.run("node", "add-peer", descriptor, config)
+        host.run("node", "host-bank", descriptor, bank, config)
+        command = [*release_command(party.python), "observer", "run", "--config"]
+        command.append(str(party.node_folder(name) / "node.toml"))
+        if host.fetch_status()["first"] > 1:
+            command.append("--join")
+        party.launch(name, command, party.folder / "observer.log")
+        party.run("network", "launch", "--folder", ".", "--no-start", with_root_keys=True)
         return party
 
     def admit_to_feed(self, name: str) -> Party:

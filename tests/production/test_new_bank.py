@@ -4,7 +4,7 @@ import re
 import shlex
 from pathlib import Path
 
-from localnet.production import CENTRAL_BANK, ProductionNetwork
+from localnet.production import CENTRAL_BANK, OPERATORS, ProductionNetwork
 from localnet.production_bank import ProductionBank
 from localnet.production_reserve import fund_through_rtgs
 from localnet.root_key_safe import RootKeySafe
@@ -18,12 +18,12 @@ class NewBank(ProductionBank):
 
 
 def admit_bank(production: ProductionNetwork) -> NewBank:
-    """Admit the bank to the ledger. Only validators' operators and the governor take part."""
+    """Admit the bank to the ledger. Only its hosts and the governor take part."""
     consortium = production.consortium
     if production.is_confidential:
         consortium.admit_to_feed("bank-d")
     else:
-        consortium.make_validator(consortium.admit("bank-d"))
+        consortium.admit_through_host("bank-d", production.central_bank)
     folder = consortium.folder / "bank-d-safe"
     return NewBank(consortium.parties["bank-d"], RootKeySafe(folder / "a", folder / "b", None))
 
@@ -41,9 +41,9 @@ def publish_as_in_guide(production: ProductionNetwork) -> None:
 
 
 def test_new_bank_is_funded_and_pays_without_a_command_at_other_banks(production, monkeypatch):
-    bank = admit_bank(production)
     actors = set()
     monkeypatch.setattr(production.consortium, "on_command", lambda name, *_: actors.add(name))
+    bank = admit_bank(production)
     bank.write_settings({"directory": True, "banks": []}, {})
     bank.edit_settings(lambda text: text.replace('"EUR"\n', '"EUR"\nlow_balance = "2,000"\n', 1))
     bank.run_setup()
@@ -57,7 +57,8 @@ def test_new_bank_is_funded_and_pays_without_a_command_at_other_banks(production
         order, status = payer.hub.pay(payer.hub.new_customer(), payee.hub.new_customer(), "12.50")
         assert status.code == "ACSC"
         payee.hub.wait_for_incoming(order)
-    assert not actors & {other.name for other in production.banks}
+    hosts = OPERATORS if production.is_confidential else ()
+    assert actors <= {CENTRAL_BANK, *hosts, bank.name}
     page = sign_in(bank, bank.staff["tara"].token).open("/funding?asset=EUR").text
     assert "Your EUR balance is low. 1,000.00 is available" in page
     assert "Funding from the RTGS" in page
