@@ -40,6 +40,7 @@ from tallystick.deploy.bank.ledger_checks import (
     fetch_ledger_state,
 )
 from tallystick.deploy.bank.listed_banks import check_directory
+from tallystick.deploy.bank.reserve_setup import check_reserve_service
 from tallystick.deploy.bank.restored_folder import check_lost_revocations
 from tallystick.deploy.bank.root_key_files import list_root_key_files
 from tallystick.deploy.bank.services import (
@@ -169,6 +170,8 @@ class BankChecks:
                 # The checks of the ledger and the books service fail if no fallback works either.
                 has_fallback = name == NODE and NetworkFile.load(self._books.network).fallbacks
                 yield () if has_fallback else capabilities, replace(finding, severity=severity)
+        if (reserve := self._settings.reserve) and reserve.listen:
+            yield (), check_reserve_service(self._folder.reserve_config, reserve.listen)
 
     def _check_service(self, service: BankService, instance: str = "") -> Finding:
         subject = f"{service.name} {instance}".rstrip()

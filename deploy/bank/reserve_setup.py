@@ -1,13 +1,18 @@
-"""Derives `reserve.toml` from the `[reserve]` table of `bank.toml`, and checks it on the ledger."""
+"""Derives `reserve.toml` from the `[reserve]` table of `bank.toml`, and checks the reserve."""
 
 import os
 from dataclasses import asdict
+from pathlib import Path
+from shlex import quote
 from typing import Any
 
 import msgspec
 
+from tallystick.common.address import HostPort
 from tallystick.deploy.bank.role_keys import RoleKeys
+from tallystick.deploy.bank.services import BankService
 from tallystick.deploy.bank.setup_context import SetupContext
+from tallystick.deploy.doctor.findings import Finding, error_finding, ok_finding
 from tallystick.deploy.settings_edits import read_text_and_values
 from tallystick.network.proofs.governance_records import ISSUER
 from tallystick.services.reserve.config import ReserveSettings
@@ -34,6 +39,19 @@ async def check_reserve(context: SetupContext, reserve: ReserveSettings) -> None
     for name in reserve.accounts:
         if wallet.banks.find(name) is None:
             file.report(f"reserve.accounts.{name}", "is not a bank of this network")
+
+
+def check_reserve_service(config: Path, listen: str) -> Finding:
+    """Ask the service whether it is working. `bank run` does not start it: it has its own user."""
+    service = BankService("reserve", "reserve", config, HostPort.parse(listen), None)
+    option = f"--config {quote(str(config))}"
+    if (problems := service.fetch_problems()) is None:
+        remedy = f"tallystick reserve run {option}"
+        return error_finding("reserve", f"No response at {listen}.", remedy)
+    if problems:
+        remedy = f"tallystick reserve status {option}"
+        return error_finding("reserve", f"Stopped: {' '.join(problems)}", remedy)
+    return ok_finding("reserve", f"Ready at {listen}.")
 
 
 def find_pinned_issuer(context: SetupContext, holder: bytes) -> bytes:

@@ -15,6 +15,7 @@ from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank.checks import BankChecks
 from tallystick.deploy.bank.instances import select_instance, write_instance_settings
 from tallystick.deploy.bank.layout import BankFolder
+from tallystick.deploy.bank.reserve_setup import check_reserve_service
 from tallystick.deploy.bank.role_keys import RoleKeys
 from tallystick.deploy.bank.services import BankService, list_services
 from tallystick.deploy.bank.settings import SettingsFile, read_bank_settings
@@ -89,6 +90,15 @@ def test_reserve_needs_an_own_branch_safe_refunds_and_a_separate_hsm_token(tmp_p
     names = {problem.split(": ")[-2] for problem in problems}
     assert names == {"safe_refunds", "issuer_hsm", "reserve.withdrawal_bic"}
     assert len(list_problems(tmp_path, f"safe_refunds = true\n{TEXT}[reserve]")) == 5
+
+
+def test_check_reports_a_silent_or_stopped_reserve_service(tmp_path, monkeypatch) -> None:
+    responses = iter([None, ["The backing is short."], []])
+    monkeypatch.setattr(BankService, "fetch_problems", lambda _: next(responses))
+    silent, stopped, ready = (check_reserve_service(tmp_path, "127.0.0.1:1") for _ in range(3))
+    assert "reserve run" in silent.remedy
+    assert stopped.message == "Stopped: The backing is short."
+    assert silent.severity == stopped.severity > ready.severity
 
 
 def test_customer_limits_are_checked_with_their_lines(tmp_path) -> None:
