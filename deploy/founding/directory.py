@@ -9,20 +9,20 @@ from msgspec import structs
 
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.founding.exchange import publish_file
-from tallystick.network.proofs.governance_records import ISSUER, ROLE
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.transactions import Change
 from tallystick.services.iso.directory import signed_file
 from tallystick.services.iso.directory.signed_file import SignedDirectory, Warn
+from tallystick.services.iso.directory.updater import ROLE_TIMEOUT_S
 from tallystick.services.iso.interbank.bank_file import BankFile
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.change_file import FILE_BYTES_MAX, read_toml
 from tallystick.wallet.core.directory_listing import ListedBank, Listing, parse_listing
 from tallystick.wallet.core.tx_builder import ChangeParts, build_change
-from tallystick.wallet.errors import BadFile, Denied
+from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.network_file import read_size_limited_file
-from tallystick.wallet.verification.reserve_files import read_reserve_reports
+from tallystick.wallet.verification.settlement_accounts import fetch_role_account
 
 
 def read_listing(path: Path) -> Listing:
@@ -72,7 +72,7 @@ async def collect_bank_files(
     files = await signed_file.select_newest_files(candidates, wallet, warn)
     for bank, entry in entries.items():
         if entry.withdrawal_account:
-            await _check_withdrawal_account(wallet, bank, entry, exchange)
+            await _check_withdrawal_account(wallet, bank, entry)
         if (file := files.get(bank)) is None:
             warn(f"{exchange} has no valid file of {entry.member}, which its payers need.")
         elif (file.bic, file.gateway.url) != (entry.bic, entry.gateway):
@@ -100,17 +100,12 @@ def write_directory_file(wallet: Wallet, directory: SignedDirectory, exchange: P
     publish_file(path, signed_file.encode_directory(directory))
 
 
-async def _check_withdrawal_account(
-    wallet: Wallet, bank: int, entry: ListedBank, exchange: Path
-) -> None:
-    try:
-        role = await wallet._fetch_record_value(f"bank-role/{bank}/{ISSUER}", ROLE)
-        holders: list[bytes] = [] if role is None else [role.holder]
-    except Denied:  # only the bank may read its roles, but its statement proves this one
-        reports = read_reserve_reports(exchange, wallet.network.genesis).values()
-        holders = [report.issuer_account for report in reports if report and report.issuer == bank]
-    if bytes.fromhex(entry.withdrawal_account) not in holders:
+async def _check_withdrawal_account(wallet: Wallet, bank: int, entry: ListedBank) -> None:
+    holder = await fetch_role_account(
+        wallet.endpoints, wallet.checker, bank, "issuer", ROLE_TIMEOUT_S
+    )
+    if holder != bytes.fromhex(entry.withdrawal_account):
         raise OperationalError(
             f"the withdrawal_account of {entry.member} is not proven to have its issuer role; "
-            f"correct it, or put that bank's reserve statement into {exchange}/reserve"
+            "correct it, or upgrade the validators"
         )

@@ -1,7 +1,7 @@
 """Serves the current keys of a bank's root account and credential signer, so that payers can verify
 the bank's signatures, and confirms whether a given key belongs to any other account.
 
-The responses contain only public keys, signing thresholds and the account at which a bank is paid.
+The responses contain only public keys, signing thresholds and the accounts at which a bank is paid.
 """
 
 import re
@@ -11,7 +11,12 @@ from aiohttp import web
 
 from tallystick.network.proofs.bank_records import BANKS_KEY, decode_banks
 from tallystick.network.proofs.control_records import bank_role_key
-from tallystick.network.proofs.governance_records import CREDENTIAL_SIGNER, ROLE, SETTLEMENT_ACCOUNT
+from tallystick.network.proofs.governance_records import (
+    CREDENTIAL_SIGNER,
+    ISSUER,
+    ROLE,
+    SETTLEMENT_ACCOUNT,
+)
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.genesis import account_id
@@ -68,6 +73,7 @@ async def get_root_keys(request: web.Request) -> schemas.RootKeysResponse:
         threshold=root_account.threshold,
         credential_signer=_find_credential_signer(reader, bank),
         settlement_account=(_find_role_holder(reader, bank, SETTLEMENT_ACCOUNT) or root_id).hex(),
+        issuer_account=(_find_role_holder(reader, bank, ISSUER) or root_id).hex(),
     )
 
 

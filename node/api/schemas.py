@@ -267,6 +267,8 @@ class RootKeysResponse(_Model):
     """The account at which other banks pay the bank: its root account, unless it has assigned the
     role `settlement-account`.
     """
+    issuer_account: Hex = ""
+    """The holder of the role `issuer`, which receives withdrawals, or else the root account."""
 
 
 class AccountKeyResponse(_Model):

@@ -170,7 +170,7 @@ class IsoConfig:
     the customer keeps that money. Without `safe_refunds`, it always does.
     """
     withdrawal_bic: str = ""
-    """An issuer's withdrawal BIC. A pacs.009 for it must not pay the bank's own accounts."""
+    """An issuer's withdrawal BIC. A pacs.009 for it must pay the holder of the `issuer` role."""
     directory: bool = False
     """Whether the gateway applies the participant directory that the governor signs."""
     exchange: Path = Path("../exchange")

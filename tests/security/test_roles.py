@@ -44,7 +44,15 @@ def test_customer_token_reads_only_keys_of_other_bank(member: NodeApiHarness) ->
     reply = member.edge.call("GET", "/v1/banks/1/keys", token=token)
     assert (reply.status, sorted(reply.document)) == (
         200,
-        ["bank", "credential_signer", "keys", "name", "settlement_account", "threshold"],
+        [
+            "bank",
+            "credential_signer",
+            "issuer_account",
+            "keys",
+            "name",
+            "settlement_account",
+            "threshold",
+        ],
     )
     assert member.edge.call("GET", "/v1/banks/999/keys", token=token).code == "BAD_REQUEST"
 

@@ -1,4 +1,4 @@
-"""Finds the account at which a bank is paid, as reported by f+1 validators.
+"""Finds the accounts at which a bank is paid, as reported by f+1 validators.
 
 On a confidential network, only the bank itself can read the proof of its role.
 """
@@ -6,7 +6,7 @@ On a confidential network, only the bank itself can read the proof of its role.
 import asyncio
 import time
 from collections import defaultdict
-from typing import Annotated
+from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
@@ -17,10 +17,13 @@ from tallystick.wallet.transport.responses import read_json
 from tallystick.wallet.verification.quorum import ResponseQuorum
 from tallystick.wallet.verification.response_checks import Checker
 
+_AccountHex = Annotated[str, Meta(pattern=r"^[0-9a-f]{40}\Z")]
+
 
 class _BankResponse(Struct, frozen=True):
-    settlement_account: Annotated[str, Meta(pattern=r"^[0-9a-f]{40}\Z")] | None = None
+    settlement_account: _AccountHex | None = None
     """The root account if the role is vacant. Nodes of earlier releases omit the field."""
+    issuer_account: _AccountHex | None = None
 
 
 async def fetch_settlement_account(
@@ -35,6 +38,17 @@ async def fetch_settlement_account(
         Denied: f+1 validators rejected the token.
         Unreachable: Too few validators agreed in time.
     """
+    return await fetch_role_account(endpoints, checker, bank, "settlement", timeout_s)
+
+
+async def fetch_role_account(
+    endpoints: Endpoints,
+    checker: Checker,
+    bank: int,
+    role: Literal["settlement", "issuer"],
+    timeout_s: float,
+) -> AccountId | None:
+    """Like `fetch_settlement_account`, for either role."""
     quorum = ResponseQuorum(checker, endpoints)
     deadline_s = time.monotonic() + timeout_s
     nodes_by_account: defaultdict[str | None, set[bytes]] = defaultdict(set)
@@ -48,11 +62,12 @@ async def fetch_settlement_account(
             endpoints.silent(endpoint, no_response)
             return
         try:
-            account = read_json(response, _BankResponse).settlement_account
+            holders = read_json(response, _BankResponse)
         except WalletError as error:
             if isinstance(error, Denied):
                 denials[response.key] = error
             return
+        account = holders.issuer_account if role == "issuer" else holders.settlement_account
         nodes_by_account[account].add(response.key)
 
     while True:
@@ -72,5 +87,5 @@ async def fetch_settlement_account(
             raise next(iter(denials.values()))
         if endpoints.closed or time.monotonic() + endpoints.patience.pause_s_max >= deadline_s:
             name = checker.banks.name_of(bank)
-            raise Unreachable(f"too few validators confirmed the settlement account of {name}")
+            raise Unreachable(f"too few validators confirmed the {role} account of {name}")
         await asyncio.sleep(endpoints.patience.pause_s_max)

@@ -8,8 +8,10 @@ from sqlalchemy import Executable, Table, select
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Agent, BankTransfer, CustomerTransfer, Underlying
+from tallystick.network.proofs.governance_records import ISSUER
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.database.queries.bank_accounts import (
+    get_role_holders,
     list_pooled_accounts,
 )
 from tallystick.services.database.read_snapshot import ReadSnapshot
@@ -70,15 +72,15 @@ def find_misrouted_withdrawals(
     withdrawal_bic: str,
     payments: Iterable[tuple[AnnouncedPayment, Message]],
 ) -> dict[bytes, RejectedMessage]:
-    """Return a rejection for each withdrawal that pays the root or settlement account.
+    """Return a rejection for each withdrawal that does not pay the holder of the issuer role.
 
     A sender without a route for the withdrawal BIC pays its head office, where nothing is paid out.
     """
     text = f"a withdrawal needs {withdrawal_bic} as InstdAgt, and a route to the issuer's account"
-    own_accounts, rejections = list_pooled_accounts(snapshot, own_bank), {}
+    issuer, rejections = get_role_holders(snapshot, own_bank).get(ISSUER), {}
     for announced, message in payments:
         transfer = message.content
-        if isinstance(transfer, BankTransfer) and announced.payee in own_accounts:
+        if isinstance(transfer, BankTransfer) and announced.payee != issuer:
             agents = transfer.instructed, transfer.creditor_agent, transfer.creditor
             if any(agent and agent.bic == withdrawal_bic for agent in agents):
                 id_ = bytes(announced.payment)

@@ -1,7 +1,8 @@
 """Puts the newest signed directory in force, for both the gateway and `bank setup`.
 
 A BIC is routed to a bank only if the governor lists it for that bank, and the bank's own file
-claims it. A gateway is trusted only at its listed address.
+claims it. A gateway is trusted only at its listed address. A withdrawal BIC is routed only to the
+account that has that bank's issuer role on the ledger.
 """
 
 import asyncio
@@ -9,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from sqlalchemy import Connection
 
@@ -29,6 +30,9 @@ from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.directory_listing import ListedBank
 from tallystick.wallet.errors import BadFile
+from tallystick.wallet.verification.settlement_accounts import fetch_role_account
+
+ROLE_TIMEOUT_S: Final = 10.0
 
 
 class Selection(NamedTuple):
@@ -99,8 +103,9 @@ class DirectoryUpdater:
         imported = await asyncio.to_thread(
             signed_file.read_bank_files, self.imported_files, self.warn
         )
+        payees = await self._list_confirmed_routes(directory, entries)
         ended, added = await self.books.database.read(
-            self._compare_routes, vault, selection, directory, imported
+            self._compare_routes, vault, selection, payees, imported
         )
         gateways = []
         for gateway in (file.gateway for file in directory.bank_files):
@@ -170,18 +175,38 @@ class DirectoryUpdater:
             self.warn(f"{entry.member} cannot be paid until it publishes a file for {entry.bic}.")
         return tuple(files[bank] for bank in sorted(files))
 
+    async def _list_confirmed_routes(
+        self, directory: SignedDirectory, entries: Mapping[int, ListedBank]
+    ) -> list[Payee]:
+        """Return the directory's routes, without the withdrawals that the ledger contradicts."""
+        wallet, refused_bics = self.wallet, set()
+        for bank in (file.gateway.bank for file in directory.bank_files):
+            entry = entries[bank]
+            if not entry.withdrawal_bic:
+                continue
+            holder = await fetch_role_account(
+                wallet.endpoints, wallet.checker, bank, "issuer", ROLE_TIMEOUT_S
+            )
+            if holder != bytes.fromhex(entry.withdrawal_account):
+                refused_bics.add(entry.withdrawal_bic)
+                self.warn(
+                    f"{entry.withdrawal_bic} has no route: the validators do not confirm that its "
+                    f"account has the issuer role of {entry.member}."
+                )
+        return [payee for payee in _iter_routes(directory) if payee.bic not in refused_bics]
+
     def _compare_routes(
         self,
         connection: Connection,
         vault: Vault,
         selection: Selection,
-        directory: SignedDirectory,
+        payees: Sequence[Payee],
         imported: Sequence[BankFile],
     ) -> tuple[list[Entry], list[Payee]]:
         """Return the payee entries to end and to add. The operator's own entries stay, unless the
         directory routes the same BIC.
         """
-        routes = {bic_identifier(payee.bic): payee for payee in _iter_routes(directory)}
+        routes = {bic_identifier(payee.bic): payee for payee in payees}
         former = {
             (bic_identifier(file.bic), file.settlement_account)
             for file in imported

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.services.iso.delivery import account_check
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.screening.returned_parties import read_originals
@@ -55,14 +56,23 @@ async def test_credit_to_a_customer_has_its_own_kind_and_no_return(
             assert [route.obstacle and route.obstacle.reason for route in routes] == reasons
 
 
-async def test_withdrawal_that_would_pay_the_head_office_is_rejected(fake_ledger, tmp_path):
+async def test_withdrawal_that_would_not_pay_the_issuer_role_is_rejected(
+    fake_ledger, tmp_path, monkeypatch
+):
     payer, root = map(fake_ledger.get_root_holder, (ALDER, BIRCH))
-    cases = [("RSV", root, "AC03"), ("RSV", fake_ledger.open(BIRCH), None), ("500", root, None)]
+    issuer, customer = fake_ledger.open(BIRCH), fake_ledger.open(BIRCH)
+    monkeypatch.setattr(account_check, "get_role_holders", lambda *_: {"issuer": issuer.account})
+    cases = [
+        ("RSV", root, "AC03"),
+        ("RSV", customer, "AC03"),
+        ("RSV", issuer, None),
+        ("500", root, None),
+    ]
     cover = sample_document("pacs.009.001.08")
     plain = re.sub("<UndrlygCstmrCdtTrf>.*</UndrlygCstmrCdtTrf>", "", cover, flags=re.DOTALL)
     async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
         birch.receiver.set_withdrawal_bic("BANKFRPPRSV")
-        for (branch, payee, code), uetr in zip(cases, make_uetrs(3), strict=True):
+        for (branch, payee, code), uetr in zip(cases, make_uetrs(4), strict=True):
             text = plain.replace(UETR, uetr).replace("BANKFRPPXXX", f"BANKFRPP{branch}")
             message = parse_single_message(text)
             id_ = derive_payment_id("pacs.009", uetr)

@@ -24,7 +24,7 @@ from tallystick.services.database.tables.interbank import DIRECTORY
 from tallystick.services.iso.config import IsoConfig
 from tallystick.services.iso.delivery.account_check import find_foreign_instructions
 from tallystick.services.iso.delivery.root_keys import RootKeys
-from tallystick.services.iso.directory import store
+from tallystick.services.iso.directory import store, updater
 from tallystick.services.iso.directory.signed_file import SignedDirectory, encode_directory
 from tallystick.services.iso.directory.watch import DirectoryWatch
 from tallystick.services.iso.interbank import bank_file
@@ -149,11 +149,12 @@ def test_forged_unsigned_and_older_directories_are_refused(scheme):
     assert f"block {current.height}" in finding.message
 
 
-def test_first_directory_replaces_claims_and_keeps_the_operators_other_entries(scheme):
+def test_first_directory_replaces_claims_and_keeps_the_operators_other_entries(scheme, monkeypatch):
     squatter = scheme.claim(CENTRAL, f"{BIC}500", folder="banks")
     for bic in BIC, f"{BIC}500", "BANKITMM":
         scheme.add_route(bic, squatter)
     account, issuer = scheme.claim(BIRCH, BIC), bytes(range(20))
+    monkeypatch.setattr(updater, "fetch_role_account", AsyncMock(return_value=issuer))
     withdrawals = {"withdrawal_bic": f"{BIC}RSV", "withdrawal_account": issuer.hex()}
     scheme.deliver(scheme.sign(BIRCH, BIC, **withdrawals))
     assert scheme.update()
@@ -162,6 +163,20 @@ def test_first_directory_replaces_claims_and_keeps_the_operators_other_entries(s
     scheme.deliver(scheme.sign(CENTRAL, OTHER_BIC))  # a BIC that this bank does not claim
     assert scheme.update()
     assert scheme.list_routes() == [("BANKITMM", squatter)]
+
+
+def test_governor_cannot_route_withdrawals_past_the_issuer_role(scheme, monkeypatch):
+    account, issuer, other = scheme.claim(BIRCH, BIC), bytes(range(20)), scheme.claim(CENTRAL, BIC)
+    for listed, holder, routes in (
+        (issuer, issuer, [(f"{BIC}RSV", issuer)]),
+        (other, issuer, []),
+        (issuer, None, []),  # validators of an earlier release
+    ):
+        monkeypatch.setattr(updater, "fetch_role_account", AsyncMock(return_value=holder))
+        withdrawals = {"withdrawal_bic": f"{BIC}RSV", "withdrawal_account": listed.hex()}
+        scheme.deliver(scheme.sign(BIRCH, BIC, **withdrawals))
+        assert scheme.update()
+        assert scheme.list_routes() == [(BIC, account), *routes]
 
 
 def test_bank_changes_its_account_alone_but_its_address_only_with_the_governor(scheme):
