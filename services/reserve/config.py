@@ -78,6 +78,8 @@ class ReserveConfig(ReserveSettings):
     """That account's key."""
     password: Path | None = None
     """A file with the keystore's password."""
+    require_screening: bool = True
+    """Whether a payout needs a clear result from your bank's screening of incoming messages."""
     data: Path = Path("data")
     """The folder of the service's database."""
     folder: Path = Path("messages")

@@ -17,8 +17,7 @@ from tallystick.network.proofs.payment_details import decode_legs_by_side
 from tallystick.network.proofs.payment_refs import is_marker
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.proofs.state_records import ProvenRecord
-from tallystick.network.wire.digest import Tag
-from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.money import asset_decimals
 from tallystick.network.wire.transactions import (
     Instruction,
@@ -34,6 +33,7 @@ from tallystick.services.reserve.decisions import Use
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.bank_changes import ASSET_RECORD, AssetRecord
 from tallystick.wallet.core.outcomes import Outcome, Rejected, Settled
+from tallystick.wallet.core.reserve_steps import ATTEMPTS_MAX, Clearance, derive_attempt_id
 from tallystick.wallet.core.tx_builder import VALID_FOR_MS, build_envelope
 from tallystick.wallet.history.entries import parse_position
 from tallystick.wallet.submission.used_ids import NoOutcome
@@ -44,12 +44,8 @@ TIMEOUT_S: Final = 30.0
 RETRY_MS: Final = 10_000
 """The pause after a rejection, which is multiplied by the number of rejections so far."""
 RETRY_MS_MAX: Final = 900_000
-ATTEMPTS_MAX: Final = 2**16
-"""Almost two years of rejections."""
 REJECTIONS_CACHED_MAX: Final = 10_000
 HISTORY_PAGE_MAX: Final = 200
-
-_ATTEMPT: Final = Tag(b"tallystick/reserve/attempt")
 
 
 class Lookup(NamedTuple):
@@ -113,7 +109,7 @@ class ReserveLedger:
         """Return the record of a step in the ledger's whole history."""
         lookup = self._rejections.get(key, Lookup())
         while lookup.attempt < ATTEMPTS_MAX:
-            id_ = _derive_id(key, lookup.attempt)
+            id_ = derive_attempt_id(key, lookup.attempt)
             outcome = await self._wallet.used_ids.outcome_ever(self.account, id_, TIMEOUT_S)
             if isinstance(outcome, NoOutcome):
                 if not outcome.ever:
@@ -133,23 +129,34 @@ class ReserveLedger:
         build = partial(Issue, creditor=creditor, asset=self._asset, amount_minor=amount_minor)
         return await self._submit(key, note, build)
 
-    async def redeem(self, key: bytes, note: bytes, amount_minor: int) -> Lookup:
-        build = partial(Redeem, asset=self._asset, amount_minor=amount_minor)
-        return await self._submit(key, note, build)
+    async def redeem(
+        self, key: bytes, note: bytes, withdrawal: Withdrawal, clearance: Clearance
+    ) -> Lookup:
+        """Redeem unless the clearance has changed. The deadline counts from before that check, so
+        nothing is redeemed later than `VALID_FOR_MS` after a hit or a block.
+        """
+        checked_ms = self._wallet.now_ms()
+        height = (await self._wallet.controls(self.account)).height
+        if await self.fetch_clearance(withdrawal, height) != clearance:
+            return Lookup()
+        build = partial(Redeem, asset=self._asset, amount_minor=withdrawal.amount_minor)
+        return await self._submit(key, note, build, checked_ms)
 
     async def mark(self, key: bytes, note: bytes) -> Lookup:
         build = partial(Transfer, creditor=self.account, asset=self._asset, amount_minor=1)
         return await self._submit(key, note, build)
 
-    async def _submit(self, key: bytes, note: bytes, build: Callable[..., Transaction]) -> Lookup:
+    async def _submit(
+        self, key: bytes, note: bytes, build: Callable[..., Transaction], checked_ms: int = 0
+    ) -> Lookup:
         """Make a step's next attempt if it is due, and return the record, which may be a rival's.
 
         The deadline counts from before the lookup. However long this process is suspended, the
         ledger still reserves any id that was used since, or the transaction has expired.
         """
-        terms, now_ms = self._wallet.terms, self._wallet.now_ms()
+        terms, now_ms = self._wallet.terms, checked_ms or self._wallet.now_ms()
         lookup = await self.look_up(key)
-        id_ = _derive_id(key, lookup.attempt)
+        id_ = derive_attempt_id(key, lookup.attempt)
         valid_for_ms = min(VALID_FOR_MS, terms.max_validity_ms // 2)
         envelope = build_envelope(
             terms, self.account, id_, now_ms, valid_for_ms, note.ljust(32, b"\0")
@@ -212,6 +219,10 @@ class ReserveLedger:
         await self._wallet.books.catch_up(self.account, controls.height)
         return [restriction.reference for restriction in controls.restrictions]
 
+    async def fetch_clearance(self, withdrawal: Withdrawal, height: int = 0) -> Clearance:
+        height = max(height, withdrawal.height)
+        return await self._wallet.books._fetch_clearance(self.account, withdrawal.position, height)
+
     async def fetch_history_page(self, after: str) -> HistoryPage:
         """Return the next withdrawals and seizures.
 
@@ -255,7 +266,3 @@ class ReserveLedger:
         return Withdrawal(
             outcome.height, outcome.index, transaction.account, amount_minor, outcome.digest
         )
-
-
-def _derive_id(key: bytes, attempt: int) -> PaymentId:
-    return PaymentId(_ATTEMPT.hash(key + attempt.to_bytes(4)))

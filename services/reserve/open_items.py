@@ -27,14 +27,16 @@ def iter_open_items(survey: Survey) -> Iterator[OpenItem]:
     for item in survey.withdrawals:
         facts, position = item.facts, item.withdrawal.position
         if decide_withdrawal(facts, is_stopped=False) is not Step.FINISH:
-            is_scheduled = facts.is_registered and not facts.is_rtgs_open
+            is_scheduled = facts.is_payable and not (facts.is_rtgs_open or facts.is_held)
             state = "waits for the RTGS to open" if is_scheduled else _describe_withdrawal(item)
             yield OpenItem("withdrawal", position, facts.amount_minor, state, is_scheduled)
     if survey.waiting_minor:
-        state = "is owed in further refunds that the ledger has rejected, and will be retried"
-        yield OpenItem("balance", "refunds", survey.waiting_minor, state)
-    if survey.stray_minor > 0:
+        state = "belongs to further held withdrawals and rejected refunds, which take turns"
+        yield OpenItem("balance", "postponed", survey.waiting_minor, state)
+    if survey.stray_minor:
         state = "is in the issuer's account, but belongs to no known withdrawal"
+        if survey.stray_minor < 0:
+            state = "is missing from the issuer's account"
         yield OpenItem("balance", "issuer", survey.stray_minor, state)
 
 
@@ -53,11 +55,13 @@ def _describe_entry(item: OpenEntry) -> str:
 def _describe_withdrawal(item: OpenWithdrawal) -> str:
     if item.facts.hold is not Hold.NONE:
         return "is blocked in the issuer's account"
+    if item.facts.is_held:
+        return "waits for screening"
     if item.rejection:
         return f"was rejected by the ledger ({item.rejection}), and will be retried"
     redemption, day, _ = parse_redemption_note(item.withdrawal.redemption_note)
     if redemption is not Redemption.FOR_PAYOUT:
-        return "is to be paid out" if item.facts.is_registered else "is to be refunded"
+        return "is to be paid out" if item.facts.is_payable else "is to be refunded"
     payout = f"payout {item.keys.payout_id} of {day}"
     if item.facts.is_debited:
         return f"is paid by {payout}"

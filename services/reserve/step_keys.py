@@ -4,11 +4,9 @@ import secrets
 from datetime import date
 from typing import Final, NamedTuple
 
-import msgspec
-
-from tallystick.network.wire.digest import Tag
 from tallystick.services.reserve.config import ReserveConfig
 from tallystick.services.reserve.decisions import Redemption
+from tallystick.wallet.core.reserve_steps import derive_redemption_key, derive_step_key
 
 PAID_NOTE: Final = b"paid-out"
 DISMISSAL_NOTE: Final = b"dismissed"
@@ -16,7 +14,6 @@ SEIZURE_NOTE: Final = b"seized"
 REFUND_REDEMPTION_NOTE: Final = b"to-refund".ljust(32, b"\0")
 
 _PAYOUT_PREFIX: Final = b"pay:"
-_KEY: Final = Tag(b"tallystick/reserve/key")
 
 
 class WithdrawalKeys(NamedTuple):
@@ -35,7 +32,7 @@ def derive_entry_key(config: ReserveConfig, reference: str) -> bytes:
 
 def derive_withdrawal_keys(config: ReserveConfig, position: str) -> WithdrawalKeys:
     return WithdrawalKeys(
-        redemption=_derive_key(config, "redeem", position),
+        redemption=derive_redemption_key(config.account, config.asset, position),
         ending=_derive_key(config, "end", position),
         payout_id=_derive_key(config, "payout", position)[:16].hex().upper(),
     )
@@ -58,4 +55,4 @@ def parse_redemption_note(note: bytes) -> tuple[Redemption, date, bytes]:
 
 
 def _derive_key(config: ReserveConfig, *parts: str) -> bytes:
-    return _KEY.hash(msgspec.msgpack.encode((config.account, config.asset, *parts)))
+    return derive_step_key(config.account, config.asset, *parts)

@@ -4,7 +4,7 @@ It is a cache, which the ledger and the RTGS's messages can rebuild. Several pro
 """
 
 import sqlite3
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import date, timedelta
 from typing import Final, NamedTuple
@@ -23,7 +23,7 @@ RETENTION: Final = timedelta(days=400)
 """How long finished entries and responses are kept, so that an altered copy is noticed."""
 LOCK_TIMEOUT_S: Final = 30.0
 POSTPONED_PER_PASS_MAX: Final = 10
-"""How many rejected refunds a pass examines. They take turns, because a payer can cause many."""
+"""How many postponed withdrawals a pass examines. They take turns, as a payer can cause many."""
 
 _FORMAT: Final = 1
 _SCHEMA: Final = """
@@ -47,7 +47,8 @@ CREATE TABLE IF NOT EXISTS responses (
 );
 CREATE TABLE IF NOT EXISTS withdrawals (
     position TEXT PRIMARY KEY, content BLOB NOT NULL, digest BLOB NOT NULL,
-    amount_minor INTEGER NOT NULL, hold TEXT NOT NULL, turn INTEGER NOT NULL
+    amount_minor INTEGER NOT NULL, hold TEXT NOT NULL, turn INTEGER NOT NULL,
+    is_redeemed INTEGER NOT NULL
 );
 CREATE INDEX IF NOT EXISTS turns ON withdrawals (turn);
 COMMIT;
@@ -173,7 +174,7 @@ class ReserveStore:
             return
         for withdrawal in page.withdrawals:
             self._execute(
-                "INSERT OR IGNORE INTO withdrawals VALUES (?, ?, ?, ?, 'NONE', 0)",
+                "INSERT OR IGNORE INTO withdrawals VALUES (?, ?, ?, ?, 'NONE', 0, 0)",
                 withdrawal.position,
                 msgpack.encode(withdrawal),
                 withdrawal.digest,
@@ -192,35 +193,41 @@ class ReserveStore:
                 self._save_hold(withdrawal.digest, Hold.NONE)
 
     def count_active_withdrawals(self) -> int:
-        """Count the unfinished withdrawals, without the postponed refunds."""
+        """Count the unfinished withdrawals, without the postponed ones."""
         return int(self._execute("SELECT count(*) FROM withdrawals WHERE turn = 0").fetchone()[0])
 
     def read_due_withdrawals(self) -> dict[Withdrawal, Hold]:
-        """Return the active withdrawals, and then the postponed refunds whose turn it is."""
+        """Return the active withdrawals, and then the postponed ones whose turn it is."""
         query = "SELECT content, hold FROM withdrawals ORDER BY turn, rowid LIMIT ?"
         rows = self._execute(query, self.count_active_withdrawals() + POSTPONED_PER_PASS_MAX)
         return {msgpack.decode(content, type=Withdrawal): Hold[hold] for content, hold in rows}
 
-    def sum_waiting_refunds(self) -> int:
-        """Return the total, in minor units, of the postponed refunds that are not due."""
+    def sum_postponed(self) -> tuple[int, int]:
+        """Return the redeemed and the unredeemed total, in minor units, of those not due."""
         query = (
-            "SELECT sum(amount_minor) FROM "
-            "(SELECT amount_minor FROM withdrawals WHERE turn > 0 ORDER BY turn LIMIT -1 OFFSET ?)"
+            "SELECT is_redeemed, sum(amount_minor) FROM "
+            "(SELECT * FROM withdrawals WHERE turn > 0 ORDER BY turn LIMIT -1 OFFSET ?) GROUP BY 1"
         )
-        return int(self._execute(query, POSTPONED_PER_PASS_MAX).fetchone()[0] or 0)
+        totals: dict[int, int] = dict(self._execute(query, POSTPONED_PER_PASS_MAX))
+        return totals.get(1, 0), totals.get(0, 0)
 
-    def postpone_refunds(self, withdrawals: Iterable[Withdrawal]) -> None:
-        """Give these redeemed withdrawals the last turns."""
-        for withdrawal in withdrawals:
+    def postpone(self, withdrawals: Mapping[Withdrawal, bool]) -> None:
+        """Give the last turns to those that map to True or were postponed before. One that was
+        redeemed since it was read stays active, because its payout's debit must be recognized.
+        """
+        for withdrawal, is_stuck in withdrawals.items():
             self._execute(
                 "UPDATE withdrawals SET turn = (SELECT max(turn) + 1 FROM withdrawals) "
-                "WHERE position = ?",
+                "WHERE position = ? AND is_redeemed = ? AND (turn > 0 OR ?)",
                 withdrawal.position,
+                bool(withdrawal.redemption_note),
+                is_stuck,
             )
 
-    def update_withdrawal(self, withdrawal: Withdrawal) -> None:
+    def mark_redeemed(self, withdrawal: Withdrawal) -> None:
         values = msgpack.encode(withdrawal), withdrawal.position
-        self._execute("UPDATE withdrawals SET content = ? WHERE position = ?", *values)
+        update = "UPDATE withdrawals SET content = ?, is_redeemed = 1, turn = 0 WHERE position = ?"
+        self._execute(update, *values)
 
     def finish_withdrawal(self, withdrawal: Withdrawal) -> None:
         self._execute("DELETE FROM withdrawals WHERE position = ?", withdrawal.position)

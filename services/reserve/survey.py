@@ -14,6 +14,7 @@ from tallystick.services.reserve.decisions import (
     Hold,
     Position,
     Redemption,
+    Screening,
     Use,
     WithdrawalFacts,
     compute_position,
@@ -24,6 +25,7 @@ from tallystick.services.reserve.reconciliation import Mismatch, reconcile_next_
 from tallystick.services.reserve.rtgs_calendar import find_payout_day
 from tallystick.services.reserve.rtgs_messages import Entry
 from tallystick.services.reserve.store import Closing, ReserveStore
+from tallystick.wallet.core.reserve_steps import Clearance
 
 OPEN_WITHDRAWALS_MAX: Final = 1_000
 """With this many active, further withdrawals wait in the issuer's account."""
@@ -51,6 +53,8 @@ class OpenWithdrawal(NamedTuple):
     """The entry that the payout explains."""
     codes: list[str]
     rejection: str
+    clearance: Clearance
+    """What the books service reports. It is looked up only before the redemption."""
 
 
 class PayoutClaim(NamedTuple):
@@ -71,11 +75,15 @@ class Survey:
     supply: Supply
     position: Position
     stray_minor: int
-    """The part of the issuer's balance that no known withdrawal explains."""
+    """The part of the issuer's balance that no known withdrawal explains. It can be negative."""
     waiting_minor: int
-    """The total of the rejected refunds that `withdrawals` omits until their turn."""
+    """The total of the postponed withdrawals, which `withdrawals` omits until their turn."""
     stop_reasons: list[str]
     """While there are any, nothing is issued, redeemed, paid out or published."""
+
+    @property
+    def is_full(self) -> bool:
+        return len(self.withdrawals) >= OPEN_WITHDRAWALS_MAX
 
 
 class Surveyor:
@@ -104,7 +112,8 @@ class Surveyor:
             closing, unlisted = store.read_closing(), store.list_unlisted_entries()
             open_entries = store.list_open_entries()
             store.update_blocks(blocked_references, knows_seizures=has_whole_history)
-            holds, waiting_minor = store.read_due_withdrawals(), store.sum_waiting_refunds()
+            holds = store.read_due_withdrawals()
+            refunds_minor, held_minor = store.sum_postponed()
             reports = {row: self._read_reports(row) for row in holds}
         withdrawals = [
             await self._examine_withdrawal(row, holds[row], closing, *reports[row]) for row in holds
@@ -123,15 +132,16 @@ class Surveyor:
             (item.facts for item in entries),
             (item.facts for item in withdrawals),
         )
-        position = position._replace(unpaid_minor=position.unpaid_minor + waiting_minor)
+        position = position._replace(unpaid_minor=position.unpaid_minor + refunds_minor)
         if unlisted and unlisted[0].day <= closing.day:
             entry = unlisted[0]
             stop_reasons.append(f"The camt.053 of {entry.day} lacks the entry {entry.reference!r}.")
         if not position.is_sound:
             stop_reasons.append(_describe_unsound_position(position, config.asset))
-        unredeemed = (item.facts for item in withdrawals if not item.withdrawal.redemption_note)
+        unseized = (item.facts for item in withdrawals if item.facts.hold is not Hold.SEIZED)
+        unredeemed = (facts for facts in unseized if facts.redemption is Redemption.NONE)
         balance_minor = await self._ledger.fetch_balance_minor()
-        stray_minor = balance_minor - sum(facts.amount_minor for facts in unredeemed)
+        stray_minor = balance_minor - held_minor - sum(facts.amount_minor for facts in unredeemed)
         payout_day = find_payout_day(config, self._now_ms, closing.day)
         return Survey(
             entries,
@@ -141,7 +151,7 @@ class Surveyor:
             supply,
             position,
             stray_minor,
-            waiting_minor,
+            refunds_minor + held_minor,
             stop_reasons,
         )
 
@@ -187,6 +197,7 @@ class Surveyor:
     ) -> OpenWithdrawal:
         keys = step_keys.derive_withdrawal_keys(self._config, withdrawal.position)
         redeemed, ending, rtgs_account = Lookup(), Lookup(), ""
+        clearance: Clearance = "pending"
         if not withdrawal.redemption_note:
             redeemed = await self._ledger.look_up(keys.redemption)
             withdrawal = record_redemption(self._store, withdrawal, redeemed)
@@ -196,6 +207,7 @@ class Surveyor:
             ending, hold = redeemed, Hold.SEIZED
         else:
             rtgs_account = await self._find_rtgs_account(withdrawal.payer)
+            clearance = await self._ledger.fetch_clearance(withdrawal)
         redemption, day, nonce = step_keys.parse_redemption_note(withdrawal.redemption_note)
         claim = self._claims.get(withdrawal.position)
         facts = WithdrawalFacts(
@@ -209,13 +221,21 @@ class Surveyor:
             is_refused=bool(codes) and set(codes) <= set(self._config.final_codes),
             is_day_reconciled=self._config.first_day <= day <= closing.day,
             hold=hold if redemption is Redemption.NONE else Hold.NONE,
+            screening=self._interpret_clearance(clearance),
         )
         debit = None
         if redemption is Redemption.FOR_PAYOUT and ending.use is not Use.SETTLED:
             exact_debits = (entry for entry in debits if -entry.amount_minor == facts.amount_minor)
             debit = next(exact_debits, None)
         rejection = redeemed.rejection or ending.rejection
-        return OpenWithdrawal(withdrawal, facts, keys, rtgs_account, debit, codes, rejection)
+        return OpenWithdrawal(
+            withdrawal, facts, keys, rtgs_account, debit, codes, rejection, clearance
+        )
+
+    def _interpret_clearance(self, clearance: Clearance) -> Screening:
+        if clearance == "clear" or (clearance != "blocked" and not self._config.require_screening):
+            return Screening.CLEAR
+        return Screening.UNSCREENED if clearance == "unscreened" else Screening.PENDING
 
     async def _examine_entry(self, entry: Entry, unpaid_amounts: set[int]) -> OpenEntry:
         key = step_keys.derive_entry_key(self._config, entry.reference)
@@ -250,7 +270,7 @@ def record_redemption(store: ReserveStore, withdrawal: Withdrawal, lookup: Looku
     if lookup.use is Use.SETTLED:
         withdrawal = withdrawal._replace(redemption_note=lookup.note)
         with store.transaction():
-            store.update_withdrawal(withdrawal)
+            store.mark_redeemed(withdrawal)
     return withdrawal
 
 

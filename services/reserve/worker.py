@@ -56,16 +56,15 @@ class ReserveWorker:
     async def advance(self, survey: Survey) -> bool:
         """Take the steps that are due. Return whether any took effect, which outdates `survey`."""
         withdrawal_steps = entry_steps = 0
-        rejected_refunds = []
+        unmoved = {}
         for withdrawal in survey.withdrawals:
             if withdrawal_steps < STEPS_PER_PASS_MAX:
                 use = await self._advance_withdrawal(withdrawal, survey)
                 withdrawal_steps += use is not Use.UNUSED
-                is_refund = decide_withdrawal(withdrawal.facts, is_stopped=False) is Step.REFUND
-                if is_refund and withdrawal.rejection and use is Use.UNUSED:
-                    rejected_refunds.append(withdrawal.withdrawal)
+                if use is Use.UNUSED:
+                    unmoved[withdrawal.withdrawal] = _is_stuck(withdrawal, survey)
         with self._store.transaction():
-            self._store.postpone_refunds(rejected_refunds)
+            self._store.postpone(unmoved)
         for entry in survey.entries:
             if entry_steps < STEPS_PER_PASS_MAX:
                 use = await self._advance_entry(entry, survey)
@@ -104,8 +103,8 @@ class ReserveWorker:
                 raise OperationalError(
                     f"`tallystick reserve status` lists no withdrawal {position}"
                 )
-            if item.facts.hold is not Hold.NONE:
-                raise OperationalError("this withdrawal is blocked or seized; see its case")
+            if item.facts.is_held:
+                raise OperationalError("this withdrawal is blocked or seized, or awaits screening")
             resolved = item._replace(facts=item.facts._replace(is_resolved=True, holds_nonce=False))
             use = await self._advance_withdrawal(resolved, survey)
         if use is Use.MARKED:
@@ -164,7 +163,9 @@ class ReserveWorker:
 
     async def _redeem(self, item: OpenWithdrawal, survey: Survey, note: bytes) -> Use:
         """Redeem and continue at once, because a payout is lost if the process ends in between."""
-        lookup = await self.ledger.redeem(item.keys.redemption, note, item.facts.amount_minor)
+        lookup = await self.ledger.redeem(
+            item.keys.redemption, note, item.withdrawal, item.clearance
+        )
         withdrawal = record_redemption(self._store, item.withdrawal, lookup)
         if withdrawal.redemption_note != note:  # the next survey finds out what the ledger has
             return Use.UNUSED
@@ -192,3 +193,9 @@ class ReserveWorker:
         if item.facts.hold is Hold.SEIZED:
             result = "not paid"  # the log must not reveal a hit
         log.info("withdrawal finished", position=item.withdrawal.position, result=result)
+
+
+def _is_stuck(item: OpenWithdrawal, survey: Survey) -> bool:
+    """Return whether a withdrawal must make room for others, because a payer can cause many."""
+    is_refund = decide_withdrawal(item.facts, is_stopped=False) is Step.REFUND
+    return (is_refund and bool(item.rejection)) or (item.facts.is_held and survey.is_full)

@@ -3,6 +3,9 @@
 Two processes each choose a step and take it any time later, or crash. A survey may miss any of the
 RTGS's messages and the ledger's latest outcomes, which covers every lost, late or repeated message
 and every restored store. The RTGS may drop or refuse a payout, and remembers no earlier copy.
+
+With screening, a result, a hit, a block and its lift can come at any time, also between a decision
+and its step. Officers seize only an unredeemed withdrawal, after every signed `Redeem` has expired.
 """
 
 from collections.abc import Iterator
@@ -12,9 +15,10 @@ from types import ModuleType
 from typing import NamedTuple
 
 from tallystick.services.reserve import decisions
-from tallystick.services.reserve.decisions import Redemption, Step, Use
+from tallystick.services.reserve.decisions import Hold, Redemption, Screening, Step, Use
 
 BOOLEANS = (False, True)
+REDEMPTIONS = {Step.REDEEM_FOR_PAYOUT, Step.REDEEM_FOR_REFUND}
 
 
 class Process(NamedTuple):
@@ -35,6 +39,9 @@ class State(NamedTuple):
     is_day_closed: bool = False
     is_credit_returned: bool = False
     processes: tuple[Process, ...] = (Process(), Process())
+    screening: Screening = Screening.CLEAR
+    hold: Hold = Hold.NONE
+    has_ignored_hold: bool = False
 
     @property
     def supply(self) -> int:
@@ -51,10 +58,12 @@ class ReserveModel:
     surplus: int
     """A large surplus disables the backing check. A negative one is a shortfall."""
     is_registered: bool
+    result: Screening | None = None
+    """What screening finds without a hit. If it is set, the credit is already issued."""
     rules: ModuleType = decisions
 
     def initial_state(self) -> State:
-        return State()
+        return State(Use.SETTLED, screening=Screening.PENDING) if self.result else State()
 
     def canonicalize(self, state: State) -> State:
         processes = sorted(state.processes, key=lambda process: (process.step.value, process[1]))
@@ -63,13 +72,18 @@ class ReserveModel:
     def find_violation(self, state: State) -> str:
         backing = 2 + self.surplus - state.payouts - state.is_credit_returned
         has_moved_money = state.credit is Use.SETTLED or state.redemption is not Redemption.NONE
+        is_seized = state.hold is Hold.SEIZED
         violations = {
             "the supply exceeds the backing": self.surplus >= 0 and state.supply > backing,
             "paid twice": state.payouts
             + state.orders * (not state.is_day_closed)
             + (state.ending is Use.SETTLED)
             > 1,
-            "marked as paid without a payout": state.ending is Use.MARKED and not state.payouts,
+            "marked as paid without a payout": state.ending is Use.MARKED
+            and not (state.payouts or is_seized),
+            "redeemed without clearance": state.has_ignored_hold,
+            "seized another bank's money": is_seized and state.redemption is not Redemption.NONE,
+            "paid without screening": self.result is Screening.UNSCREENED and state.orders,
             "paid an unregistered party": not self.is_registered
             and (state.orders or state.credit is Use.SETTLED),
             "acted during a shortfall": self.surplus < 0
@@ -80,12 +94,16 @@ class ReserveModel:
 
     def iter_transitions(self, state: State) -> Iterator[tuple[str, State]]:
         yield from iter_rtgs_events(state)
+        if self.result and state.redemption is Redemption.NONE:
+            yield from iter_screening_events(state, self.result)
+        is_held = state.screening is Screening.PENDING or state.hold is not Hold.NONE
         for process, other in (state.processes, state.processes[::-1]):
             yield "crash", state._replace(processes=(Process(), other))
             if process.step is Step.WAIT:
                 for step in set(self._iter_steps(state, process)) - {Step.FINISH}:
                     chosen = process._replace(step=step)
-                    yield f"choose {step.name}", state._replace(processes=(chosen, other))
+                    after = state._replace(has_ignored_hold=is_held and step in REDEMPTIONS)
+                    yield f"choose {step.name}", after._replace(processes=(chosen, other))
             else:
                 idle = process._replace(step=Step.WAIT)
                 yield "rejected", state._replace(processes=(idle, other))
@@ -126,7 +144,20 @@ class ReserveModel:
                 is_refused=is_refused,
                 is_day_reconciled=is_reconciled,
                 is_resolved=is_resolved,
+                hold=state.hold,
+                screening=state.screening,
             )
+
+
+def iter_screening_events(state: State, result: Screening) -> Iterator[tuple[str, State]]:
+    yield "clear", state._replace(screening=result)
+    yield "hit", state._replace(screening=Screening.PENDING)
+    if state.hold is Hold.NONE:
+        yield "block", state._replace(hold=Hold.BLOCKED)
+    if state.hold is Hold.BLOCKED:
+        yield "lift", state._replace(hold=Hold.NONE)
+        if not any(process.step in REDEMPTIONS for process in state.processes):
+            yield "seize", state._replace(hold=Hold.SEIZED)
 
 
 def iter_rtgs_events(state: State) -> Iterator[tuple[str, State]]:
@@ -145,6 +176,9 @@ def take_step(state: State, process: Process) -> tuple[State, bool]:
     """Return the state after a step, and whether its process then holds the settled nonce."""
     if process.step is Step.SEND_PAYOUT:
         return state._replace(orders=state.orders + 1), False
+    is_decided = state.redemption is not Redemption.NONE or state.ending is not Use.UNUSED
+    if is_decided and process.step in (*REDEMPTIONS, Step.MARK_SEIZED):  # they share one id
+        return state, process.holds_nonce
     field, value = {
         Step.ISSUE: ("credit", Use.SETTLED),
         Step.DISMISS: ("credit", Use.MARKED),
@@ -152,6 +186,7 @@ def take_step(state: State, process: Process) -> tuple[State, bool]:
         Step.REDEEM_FOR_REFUND: ("redemption", Redemption.FOR_REFUND),
         Step.REFUND: ("ending", Use.SETTLED),
         Step.MARK_PAID: ("ending", Use.MARKED),
+        Step.MARK_SEIZED: ("ending", Use.MARKED),
     }[process.step]
     if getattr(state, field) not in (Use.UNUSED, Redemption.NONE):  # the id is taken
         return state, process.holds_nonce

@@ -12,6 +12,8 @@ from tests.spec.search import search
 
 STATES_MAX = 20_000
 EXACT, SURPLUS, SHORTFALL, UNREGISTERED = (0, True), (5, True), (-1, True), (0, False)
+SCREENED = 0, True, decisions.Screening.CLEAR
+UNSCREENED = 0, True, decisions.Screening.UNSCREENED
 
 MUTANTS = {
     "resends": ("if facts.holds_nonce else", "if True else", EXACT),
@@ -21,7 +23,17 @@ MUTANTS = {
     "refunds before the statement": (" and facts.is_day_reconciled", "", SURPLUS),
     "refunds despite a debit": ("if facts.is_debited:\n", "if False:\n", SURPLUS),
     "assumes a payout": ("if facts.is_debited:\n", "if not facts.holds_nonce:\n", EXACT),
-    "pays anyone": (" or not facts.is_registered", "", UNREGISTERED),
+    "pays anyone": ("self.is_registered and ", "", UNREGISTERED),
+    "pays before screening": (" and self.screening is not Screening.PENDING", "", SCREENED),
+    "pays without a message": (" and self.screening is not Screening.UNSCREENED", "", UNSCREENED),
+    "ignores a block": ("self.hold is Hold.NONE", "self.hold is not Hold.SEIZED", SCREENED),
+    "ignores a seizure": ("self.hold is Hold.NONE", "self.hold is not Hold.BLOCKED", SCREENED),
+    "assumes a seizure": ("facts.hold is Hold.SEIZED", "True", SCREENED),
+    "lets the operator refund a hit": (
+        "facts.is_held:",
+        "facts.is_held and not facts.is_resolved:",
+        SCREENED,
+    ),
     "issues to anyone": ("facts.is_funding and ", "", UNREGISTERED),
     "issues while stopped": (" and not is_stopped", "", SHORTFALL),
     "redeems while stopped": ("if is_stopped:", "if False:", SHORTFALL),
@@ -29,15 +41,16 @@ MUTANTS = {
 }
 
 
-@pytest.mark.parametrize("scope", [EXACT, SURPLUS, SHORTFALL, UNREGISTERED])
+@pytest.mark.parametrize("scope", [EXACT, SURPLUS, SHORTFALL, UNREGISTERED, SCREENED, UNSCREENED])
 def test_supply_stays_backed_and_nothing_is_paid_twice(scope) -> None:
     result = search(ReserveModel(*scope), STATES_MAX)
     assert not result.violation, result.trace
     assert result.states > 100
 
 
-def test_both_transfers_can_finish_from_every_state() -> None:
-    model = ReserveModel(*EXACT)
+@pytest.mark.parametrize("scope", [EXACT, SCREENED])
+def test_both_transfers_can_finish_from_every_state(scope) -> None:
+    model = ReserveModel(*scope)
     predecessors, pending = defaultdict(set), [model.initial_state()]
     while pending:
         state = pending.pop()
@@ -62,4 +75,4 @@ def test_search_finds_a_planted_bug(name: str) -> None:
     rules = ModuleType("mutant")
     vars(rules).update(vars(decisions))
     exec(source.replace(old, new), vars(rules))
-    assert search(ReserveModel(*scope, rules), STATES_MAX).violation
+    assert search(ReserveModel(*scope, rules=rules), STATES_MAX).violation

@@ -47,14 +47,27 @@ class CreditLeg(NamedTuple):
     is_repeated: bool
     """Whether an earlier leg from this payer has used up the message with this id and hash."""
 
+    @property
+    def message_key(self) -> bytes:
+        return b"\1" + self.payer_bank.to_bytes(4) + self.id
+
 
 def read_credit_legs(
-    snapshot: ReadSnapshot, bank: int, condition: ColumnElement[bool], limit: int | None = None
+    snapshot: ReadSnapshot,
+    bank: int,
+    condition: ColumnElement[bool],
+    limit: int | None = None,
+    *,
+    includes_own: bool = False,
 ) -> list[CreditLeg]:
-    """Return a bank's credits whose rows of `payments` meet a condition, in ledger order."""
+    """Return a bank's credits whose rows of `payments` meet a condition, in ledger order.
+
+    `includes_own` adds the payments from its own accounts.
+    """
     tables = snapshot.tables
-    query = _select_legs(tables.payments, tables.accounts, tables.assets, bank).where(condition)
-    return [CreditLeg(*row) for row in snapshot.connection.execute(query.limit(limit))]
+    query = _select_legs(tables.payments, tables.accounts, tables.assets, bank, includes_own)
+    query = query.where(condition).limit(limit)
+    return [CreditLeg(*row) for row in snapshot.connection.execute(query)]
 
 
 def read_credit_page(
@@ -80,7 +93,7 @@ def match_messages(
     query = select(messages.root).where(messages.until_ms.is_not(None), messages.root.in_(roots))
     roots = set(connection.scalars(query)) if roots else roots
     legs = [leg for leg in legs if parse_uetr_id(leg.id) or leg.commitment in roots]
-    keys = [b"\1" + leg.payer_bank.to_bytes(4) + leg.id for leg in legs]
+    keys = [leg.message_key for leg in legs]
     announced: dict[tuple[object, ...], _Document] = {}
     for batch in batched(keys):
         rows = connection.execute(_MESSAGES.where(messages.key.in_(batch))).all()
@@ -131,15 +144,17 @@ def build_credits(
     return list(by_reference.values())
 
 
-@lru_cache(maxsize=2)
-def _select_legs(payments: Table, accounts: Table, assets: Table, bank: int) -> Select[Any]:
+@lru_cache(maxsize=4)
+def _select_legs(
+    payments: Table, accounts: Table, assets: Table, bank: int, includes_own: bool
+) -> Select[Any]:
     payer, payee = accounts.alias("payer"), accounts.alias("payee")
     leg, earlier = payments.c, payments.alias("earlier").c
     is_repeated = exists().where(
         *(earlier[name] == leg[name] for name in ("request", "id", "payer", "status")),
         tuple_(earlier.position, earlier.leg) < tuple_(leg.position, leg.leg),
     )
-    return (
+    query = (
         select(leg.position, leg.id, payer.c.participant, leg.request, payer.c.account)
         .add_columns(payee.c.account, assets.c.code, leg.amount_minor, is_repeated)
         .join_from(payments, payer, payer.c.number == leg.payer)
@@ -148,6 +163,7 @@ def _select_legs(payments: Table, accounts: Table, assets: Table, bank: int) -> 
         .where(
             leg.status == int(Status.SETTLED), leg.kind.not_in((ISSUE, SEIZE)), leg.amount_minor > 0
         )
-        .where(payee.c.participant == bank, payer.c.participant != bank)
+        .where(payee.c.participant == bank)
         .order_by(leg.position, leg.leg)
     )
+    return query if includes_own else query.where(payer.c.participant != bank)

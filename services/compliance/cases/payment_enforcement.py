@@ -52,6 +52,11 @@ from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.database.visibility import Viewer
+from tallystick.wallet.core.reserve_steps import (
+    ATTEMPTS_MAX,
+    derive_attempt_id,
+    derive_redemption_key,
+)
 
 Outcome = Literal["unordered", "pending", "settled", "failed"]
 UNFUNDED: Final = RejectReason.INSUFFICIENT_FUNDS.code
@@ -66,6 +71,9 @@ _NOT_RELEASED: Final = "The payment is not released yet."
 _STILL_FROZEN: Final = (
     "The account's debits are still stopped. Unless there is another reason, reviewers must lift "
     "that on its controls page."
+)
+_NOT_LIFTED: Final = (
+    "This withdrawal was already redeemed, so its block holds other banks' money. Do not seize it."
 )
 _BY_HAND: Final = (
     "A reviewer can block it with `tallystick controls block` and its reference, except on a root "
@@ -102,6 +110,8 @@ class Enforcement:
     """Whether the amount was never blocked in full, and a plain freeze stops the account."""
     is_withdrawal: bool = False
     """Whether it was paid to the issuer's account, and so may have been paid out in an RTGS."""
+    is_redeemed: bool = False
+    """Whether it is a withdrawal whose money has left, so that a block would hold other banks'."""
 
     @property
     def free_minor(self) -> int:
@@ -122,7 +132,7 @@ class Enforcement:
         if self.placed_minor >= self.payment.amount_minor or self.is_cleared:
             return False
         if self.payment.is_incoming:
-            return self.payment.state == "held"
+            return self.payment.state == "held" and not self.is_redeemed
         # The ledger itself blocks what a customer has when it declines their payment.
         return self.outcome == "failed" and (self.was_pending or self.is_pooled)
 
@@ -189,6 +199,8 @@ class Enforcement:
         return _NOT_BLOCKED
 
     def _describe_incoming_step(self) -> str:
+        if self.is_redeemed and not self.is_cleared:
+            return _NOT_LIFTED if self.blocked_minor else ""
         if self.payment.state != "held":
             if self.outcome == "failed":
                 block = "still" if self.blocked_minor else "no longer"
@@ -282,7 +294,30 @@ def _read_traces(
         is_unfunded_debit=is_unfunded_debit,
         has_freeze_instead=has_freeze_instead,
         is_withdrawal=is_withdrawal,
+        is_redeemed=is_withdrawal and _is_redeemed(snapshot, payment),
     )
+
+
+def _is_redeemed(snapshot: ReadSnapshot, payment: StoppedPayment) -> bool:
+    """Return whether one of the reserve service's attempts to redeem a withdrawal has settled."""
+
+    def load_rows(payer: bytes, id_: bytes) -> list[Row[*tuple[Any, ...]]]:
+        rows = _load_outcomes(snapshot, snapshot.tables.payments.c.id_end == id_suffix(id_))
+        return [row for row in rows if (row.payer, row.id) == (payer, id_)]
+
+    rows = load_rows(payment.payer, payment.payment)
+    positions = [row.position for row in rows if row.status == Status.SETTLED]
+    if not positions:
+        return False
+    credit = decode_position(positions[-1])
+    position = f"{credit.height}-{credit.index}"
+    key = derive_redemption_key(payment.account.hex(), payment.asset, position)
+    for attempt in range(ATTEMPTS_MAX):
+        if not (rows := load_rows(payment.account, derive_attempt_id(key, attempt))):
+            break
+        if any(row.status == Status.SETTLED for row in rows):
+            return True
+    return False
 
 
 def has_unique_uetr(snapshot: ReadSnapshot, payment: StoppedPayment) -> bool:

@@ -220,6 +220,8 @@ class AmountBlocking:
 
 def _may_freeze_instead(enforcement: Enforcement) -> bool:
     """Return whether a refused block would leave suspect money with a customer, from level 10."""
+    if enforcement.is_withdrawal:  # the hit itself holds it, and a freeze would stop every bank's
+        return False
     return (
         enforcement.lacks_block and not enforcement.is_pooled and not enforcement.needs_permission
     )
@@ -238,7 +240,7 @@ def _plan_outgoing(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
 
 def _plan_block(enforcement: Enforcement) -> _Step:
     payment = enforcement.payment
-    if payment.is_waived or payment.refusal == _FORBIDDEN:
+    if payment.is_waived or payment.refusal == _FORBIDDEN or enforcement.is_redeemed:
         return _Step()
     if enforcement.is_unfunded_debit:
         return _Step(refusal=UNFUNDED)
@@ -272,9 +274,13 @@ def _plan_incoming(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
         return _plan_return(snapshot, enforcement)
     if enforcement.lacks_block:
         return _plan_block(enforcement)
+    if enforcement.is_redeemed and not enforcement.is_cleared:
+        return _plan_lift(enforcement, _Step(refusal=""))
     if not enforcement.is_cleared:
+        # A redemption that was signed before the hit can still follow the block.
+        may_be_redeemed = enforcement.is_withdrawal and enforcement.blocked_minor > 0
         # A return that a restore has voided can reach the ledger until its deadline.
-        return _Step(refusal="", rechecks=restored_ms > since_ms)
+        return _Step(refusal="", rechecks=may_be_redeemed or restored_ms > since_ms)
     return _Step() if enforcement.seized_minor else _plan_release(snapshot, enforcement)
 
 

@@ -206,6 +206,39 @@ async def test_blocked_or_seized_withdrawal_is_not_paid_with_the_money_of_anothe
     assert await reserve.fetch_surplus_minor() == 0
 
 
+async def test_payout_needs_a_clear_result_and_held_withdrawals_stop_no_other(
+    reserve, monkeypatch
+) -> None:
+    monkeypatch.setattr("tallystick.services.reserve.survey.OPEN_WITHDRAWALS_MAX", 2)
+    monkeypatch.setattr("tallystick.services.reserve.store.POSTPONED_PER_PASS_MAX", 1)
+    service, balance_minor = reserve.first.worker, await reserve.fetch_bank_minor()
+    service.config = replace(reserve.config, require_screening=True)
+    await reserve.withdraw("9.00")  # without a message
+    assert (await reserve.settle(), reserve.rtgs.orders) == ([], [])
+    assert await reserve.fetch_bank_minor() == balance_minor
+
+    async def fetch_clearance(withdrawal, *_):
+        return results[withdrawal.amount_minor]
+
+    results = {1_00: "pending", 2_00: "clear", 3_00: "clear"}
+    monkeypatch.setattr(service.ledger, "fetch_clearance", fetch_clearance)
+    position = await reserve.withdraw("1.00")
+    await reserve.withdraw("2.00")
+    with pytest.raises(OperationalError, match="awaits screening"):
+        await service.refund_withdrawal(position)
+    survey = await service.take_survey()
+    results[2_00] = "pending"  # a hit overtakes the survey
+    assert not await service.advance(survey)
+    await reserve.settle()
+    await reserve.withdraw("3.00")
+    assert await reserve.settle() == []
+    assert [payout.amount_minor for payout in reserve.rtgs.orders] == [3_00]
+    assert sum(item.amount_minor for item in await list_items(reserve)) == 1_00 + 2_00
+    results = dict.fromkeys(results, "clear")
+    assert (await reserve.settle(), await list_items(reserve)) == ([], [])
+    assert (len(reserve.rtgs.paid), await reserve.fetch_surplus_minor()) == (3, 0)
+
+
 async def test_payer_who_refuses_refunds_stops_no_other_withdrawal(reserve, monkeypatch) -> None:
     monkeypatch.setattr("tallystick.services.reserve.survey.OPEN_WITHDRAWALS_MAX", 2)
     monkeypatch.setattr("tallystick.services.reserve.store.POSTPONED_PER_PASS_MAX", 1)

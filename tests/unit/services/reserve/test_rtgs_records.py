@@ -13,11 +13,12 @@ from tallystick.deploy.sandbox.simulated_rtgs import SimulatedRtgs, build_reserv
 from tallystick.services.reserve import folders, step_keys
 from tallystick.services.reserve.config import iter_setting_errors, load_config
 from tallystick.services.reserve.decisions import Hold
-from tallystick.services.reserve.ledger import HistoryPage, Withdrawal, _derive_id
+from tallystick.services.reserve.ledger import HistoryPage, Withdrawal
 from tallystick.services.reserve.reconciliation import Mismatch, reconcile_next_day
 from tallystick.services.reserve.rtgs_calendar import find_payout_day
 from tallystick.services.reserve.rtgs_messages import Payout, build_payout_file
 from tallystick.services.reserve.store import RETENTION, Closing, ReserveStore
+from tallystick.wallet.core.reserve_steps import derive_attempt_id
 from tests.unit.network.iso20022.status_samples import validate_xml
 
 __all__ = ["validate_xml"]
@@ -206,7 +207,11 @@ def test_every_wrong_setting_is_reported(config) -> None:
 def test_ledger_ids_never_change(config) -> None:
     keys = step_keys.derive_withdrawal_keys(config, "7-1")
     steps = step_keys.derive_entry_key(config, "E1"), keys.redemption, keys.ending
-    assert [_derive_id(key, 1)[:4].hex() for key in steps] == ["937f3b2b", "d11b4b73", "3a214b72"]
+    assert [derive_attempt_id(key, 1)[:4].hex() for key in steps] == [
+        "937f3b2b",
+        "d11b4b73",
+        "3a214b72",
+    ]
     assert keys.payout_id == "1B882D8E5DA8DB8BFEF5DD0872243CFB"
 
 

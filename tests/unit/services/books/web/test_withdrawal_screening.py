@@ -1,0 +1,125 @@
+"""A withdrawal is clear only with a result, and a redeemed one blocks no other bank's money."""
+
+import pytest
+
+from tallystick.network.proofs.bank_records import asset_terms_digest
+from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.network.wire.bounds import RESTRICTIONS_MAX
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.transactions import ChangeAsset, NewRole, Redeem
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.services.compliance.cases.payment_enforcement import read_enforcement
+from tallystick.services.compliance.screening.stopped_payments import load_stopped_payments
+from tallystick.services.database.tables.screening import STOPPED
+from tallystick.wallet.core.reserve_steps import derive_attempt_id, derive_redemption_key
+from tests.books.ledgers import ALDER, CENTRAL
+from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
+from tests.unit.network.iso20022.samples import UETR
+from tests.unit.services.books.web.held_credits import hold_back, seize
+
+
+@pytest.fixture(scope="module")
+def gateway(tmp_path_factory):
+    """Alder Bank issues USD, and its issuer's account has another withdrawal's money."""
+    with open_receiving_bank(tmp_path_factory.mktemp("withdrawals"), level=10) as gateway:
+        scenario, ledger = gateway.scenario, gateway.ledger
+        gateway.issuer = ledger.open(ALDER)
+        ledger.seal(ledger.make_issue(gateway.issuer, 100_00))
+        role = NewRole("issuer", gateway.issuer.account, 0, ZERO)
+        cap_minor = next(a.supply_cap_minor for a in ledger.genesis.assets if a.code == "USD")
+        change = scenario.make_transaction(
+            ChangeAsset,
+            ledger.get_root_holder(CENTRAL),
+            asset="USD",
+            issuer=ALDER,
+            supply_cap_minor=cap_minor,
+            replaces=asset_terms_digest("USD", CENTRAL, cap_minor),
+        )
+        scenario.seal("asset role", change, scenario.make_policy_change(ALDER, roles=(role,)))
+        yield gateway
+
+
+def get_position(gateway):
+    position = gateway.scenario.places["received"]
+    return f"{position.height}-{position.index}"
+
+
+def read_clearance(gateway):
+    gateway.harness.index_new_blocks()
+    path = f"/v1/accounts/{gateway.issuer.account.hex()}/withdrawals/{get_position(gateway)}"
+    return gateway.bank.read_json(path)["clearance"]
+
+
+def redeem_at_second_attempt(gateway):
+    key = derive_redemption_key(gateway.issuer.account.hex(), "USD", get_position(gateway))
+    for attempt, (name, amount_minor) in enumerate([("!unfunded", 10**9), ("paid", AMOUNT_MINOR)]):
+        fields = {"id": derive_attempt_id(key, attempt), "amount_minor": amount_minor}
+        raw = gateway.scenario.make_transaction(Redeem, gateway.issuer, asset="USD", **fields)
+        gateway.scenario.seal(name, raw)
+
+
+@pytest.mark.parametrize("uses_folders", [False, True])
+def test_withdrawal_is_pending_until_its_message_is_screened(gateway, uses_folders):
+    gateway.restart(uses_folders)
+    gateway.scenario.seal("received", gateway.announce("Henrike Aldous", gateway.issuer).raw)
+    gateway.deliver()
+    assert read_clearance(gateway) == "pending"
+    gateway.work(1)
+    assert read_clearance(gateway) == "clear"
+    if not uses_folders:  # a new list applies until the hub fetches the message
+        gateway.bank.import_name("Wystan Orlegaard")
+        assert read_clearance(gateway) == "pending"
+
+
+def test_payment_without_a_message_is_not_clear(gateway):
+    for id_, clearance in (None, "unscreened"), (derive_payment_id("pacs.009", UETR), "pending"):
+        raw = gateway.ledger.make_transfer(gateway.birch, gateway.issuer, 1, payment_id=id_)
+        gateway.scenario.seal("received", raw)
+        assert read_clearance(gateway) == clearance
+
+
+def test_hit_holds_a_withdrawal_until_it_is_cleared_and_a_seizure_permanently(gateway):
+    for name, is_seized in ("Korvath Dulsimer", False), ("Malvern Ostrakh", True):
+        incoming = hold_back(gateway, name, gateway.issuer)
+        assert read_clearance(gateway) == "blocked"
+        if is_seized:
+            seize(gateway, gateway.issuer, incoming.raw)
+        gateway.bank.decide(name, "clear_hit")
+        gateway.work()
+        assert read_clearance(gateway) == ("blocked" if is_seized else "clear")
+
+
+@pytest.mark.parametrize("is_blocked_first", [False, True])
+def test_hit_on_a_redeemed_withdrawal_leaves_no_block(gateway, is_blocked_first):
+    name = "Quillon Vardesh" if is_blocked_first else "Tobrin Ashkavel"
+    gateway.bank.import_name(name)
+    incoming = gateway.announce(name, gateway.issuer)
+    gateway.scenario.seal("received", incoming.raw)
+    if is_blocked_first:
+        gateway.work()
+        assert gateway.read_blocked_minor(incoming.raw) == AMOUNT_MINOR
+    redeem_at_second_attempt(gateway)
+    for _ in range(2):
+        gateway.work(1)
+        assert gateway.read_blocked_minor(incoming.raw) == 0
+    gateway.bank.decide(name, "confirm_hit")
+    gateway.work(1)
+    digest = gateway.scenario.digest(incoming.raw)
+    (payment,) = gateway.run(
+        gateway.database.read(load_stopped_payments, STOPPED.c.digest == digest)
+    )
+    enforcement = gateway.run(gateway.harness.books.run_query(read_enforcement, payment))
+    assert (enforcement.blocked_minor, enforcement.describe_outstanding_step()) == (0, "")
+
+
+def test_refused_block_holds_its_withdrawal_without_freezing_the_others(gateway):
+    name, scenario = "Ketil Obrandy", gateway.scenario
+    gateway.bank.import_name(name)
+    for number in range(1, RESTRICTIONS_MAX + 1):
+        fields = {"reference": number.to_bytes(32), "asset": "USD", "amount_minor": 1}
+        block = gateway.bank.root, gateway.issuer, RestrictionFlag.BLOCK_AMOUNT
+        scenario.seal("blocked", scenario.make_restriction(*block, **fields))
+    gateway.receive(name, gateway.issuer)
+    assert read_clearance(gateway) == "pending"
+    other = scenario.make_transaction(Redeem, gateway.issuer, asset="USD", amount_minor=1)
+    assert not gateway.ledger.seal(other)[0].reason
