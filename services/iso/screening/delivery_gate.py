@@ -150,9 +150,10 @@ class DeliveryGate:
         if not messages or not list_versions(snapshot.connection, self._bank):
             return {}
         requests = {}
-        for message in messages:
-            position = positions[message.row.key]
-            requests[message.row.key] = self._rebuild_request(snapshot, message)._replace(
+                for key, request in self._rebuild_requests(snapshot, messages).items():
+                    position = positions[key]
+                    requests[key] = request._replace(
+        
                 key=incoming_request_key(position), position=position, until_ms=0, commitment=None
             )
         return requests
@@ -180,16 +181,20 @@ class DeliveryGate:
                 (screened.clear if message in screened.clear else screened.exempt).remove(message)
                 screened.superseded.append(message)
                 screened.withheld.append(message)
-        for message in withheld:
+                unrequested = []
+                for message in withheld:
+        
             payment = stopped.get((message.payment.payer, message.payment.payment))
             if payment is not None and payment.state == "returned":
                 screened.returned.append(message)
             elif message.request_key not in results:
-                screened.missing_requests.append(self._rebuild_request(snapshot, message))
+                unrequested.append(message)
             elif message.row.state is State.WITHHELD:
                 continue
             screened.withheld.append(message)
-        self._compare_with_ledger(snapshot, screened)
+                screened.missing_requests.extend(self._rebuild_requests(snapshot, unrequested).values())
+                self._compare_with_ledger(snapshot, screened)
+        
         return screened
 
     def _compare_with_ledger(self, snapshot: ReadSnapshot, screened: ScreenedMessages) -> None:
@@ -277,10 +282,16 @@ class DeliveryGate:
         digest = read_current_digest(connection, self._bank) if rows else None
         return {row.key: bool(row.is_clear and row.lists == digest) for row in rows}
 
-    def _rebuild_request(self, snapshot: ReadSnapshot, message: InboundMessage) -> ScreeningRequest:
-        source = snapshot, self._vault, message.row.key.bank
-        offered = fetch_offers(snapshot.connection, [message.row.key])
-        return self._build_request(message, read_originals(*source, [message.payment]), offered)
+    def _rebuild_requests(
+        self, snapshot: ReadSnapshot, messages: Sequence[InboundMessage]
+    ) -> dict[Key, ScreeningRequest]:
+        offered = fetch_offers(snapshot.connection, [message.row.key for message in messages])
+        requests = {}
+        for message in messages:
+            key = message.row.key
+            originals = read_originals(snapshot, self._vault, key.bank, [message.payment])
+            requests[key] = self._build_request(message, originals, offered)
+        return requests
 
     def _build_request(
         self, message: InboundMessage, originals: Originals, offered: Collection[Key]

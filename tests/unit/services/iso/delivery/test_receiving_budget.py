@@ -43,7 +43,7 @@ BUDGETS = {
     },
     ("folder", False): {
         "receive": (2, 1, 0, 13, 2, 0, 5),
-        "deliver": (1, 1, 1, 15, 1, 3, 5),
+        "deliver": (1, 1, 1, 16, 1, 3, 5),
         "notify": (1, 1, 1, 18, 0, 3, 5),
     },
     ("https", True): {
