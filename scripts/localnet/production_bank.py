@@ -33,6 +33,8 @@ from tallystick.deploy.sandbox.founding import (
     format_toml,
 )
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.transport.endpoints import Timeouts
 
 LISTED: Final = "Drovenhal Shipping"
 """An invented name that both banks list."""
@@ -381,7 +383,8 @@ class ProductionBank:
 
     def fetch_balance_minor(self, asset: str = "EUR", account: str = "") -> int:
         """Return the proven, available balance of the settlement account, or of `account`."""
-        with BlockingWallet.connect(self.folder, token=self.party.token(self.name)) as wallet:
+        token, timeouts = self.party.token(self.name), Timeouts(answer_s=TIMEOUT_S)
+        with BlockingWallet(Wallet(self.folder, token=token, timeouts=timeouts)) as wallet:
             balance = wallet.balance(account or self.settlement_account, confirmed=True)
         return int(balance.minor.get(asset, 0))
 
