@@ -150,10 +150,9 @@ class DeliveryGate:
         if not messages or not list_versions(snapshot.connection, self._bank):
             return {}
         requests = {}
-                for key, request in self._rebuild_requests(snapshot, messages).items():
-                    position = positions[key]
-                    requests[key] = request._replace(
-        
+        for key, request in self._rebuild_requests(snapshot, messages).items():
+            position = positions[key]
+            requests[key] = request._replace(
                 key=incoming_request_key(position), position=position, until_ms=0, commitment=None
             )
         return requests
@@ -181,9 +180,8 @@ class DeliveryGate:
                 (screened.clear if message in screened.clear else screened.exempt).remove(message)
                 screened.superseded.append(message)
                 screened.withheld.append(message)
-                unrequested = []
-                for message in withheld:
-        
+        unrequested = []
+        for message in withheld:
             payment = stopped.get((message.payment.payer, message.payment.payment))
             if payment is not None and payment.state == "returned":
                 screened.returned.append(message)
@@ -192,9 +190,8 @@ class DeliveryGate:
             elif message.row.state is State.WITHHELD:
                 continue
             screened.withheld.append(message)
-                screened.missing_requests.extend(self._rebuild_requests(snapshot, unrequested).values())
-                self._compare_with_ledger(snapshot, screened)
-        
+        screened.missing_requests.extend(self._rebuild_requests(snapshot, unrequested).values())
+        self._compare_with_ledger(snapshot, screened)
         return screened
 
     def _compare_with_ledger(self, snapshot: ReadSnapshot, screened: ScreenedMessages) -> None:

@@ -102,9 +102,8 @@ def test_check_command_accepts_details_and_document_numbers(screening):
     screening("import", "opensanctions", "eu.csv", "--name", "eu", file=file)
     assert screening("check", "Oskel Varnik", "--birth-date", "1961-03-02")[0] == 3
     assert screening("check", "Oskel Varnik", "--birth-date", "1988-03-02")[0] == 0
-        code, output = screening("check", "a 717288", "--json")
-        assert (code, json.loads(output)["matches"][0]["listed_name"]) == (3, "Oskel Varnik")
-    
+    code, output = screening("check", "a 717288", "--json")
+    assert (code, json.loads(output)["matches"][0]["listed_name"]) == (3, "Oskel Varnik")
     code, output = screening("check", "Oskel Varnik", "--country", "Atlantis")
     assert (code, "must be a country code" in output) == (1, True)
 
