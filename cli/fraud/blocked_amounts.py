@@ -5,6 +5,8 @@ from tallystick.services.compliance.cases.blocked_amount_queries import BlockedA
 
 
 def format_next_steps(blocked: BlockedAmount) -> list[str]:
+    if blocked.step == "wait":
+        return ["This withdrawal can be seized ten minutes after its block, unless it is redeemed."]
     commands = _build_next_step_commands(blocked)
     if blocked.hit:
         return [

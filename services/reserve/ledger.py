@@ -33,8 +33,13 @@ from tallystick.services.reserve.decisions import Use
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.bank_changes import ASSET_RECORD, AssetRecord
 from tallystick.wallet.core.outcomes import Outcome, Rejected, Settled
-from tallystick.wallet.core.reserve_steps import ATTEMPTS_MAX, Clearance, derive_attempt_id
-from tallystick.wallet.core.tx_builder import VALID_FOR_MS, build_envelope
+from tallystick.wallet.core.reserve_steps import (
+    ATTEMPTS_MAX,
+    STEP_VALID_FOR_MS,
+    Clearance,
+    derive_attempt_id,
+)
+from tallystick.wallet.core.tx_builder import build_envelope
 from tallystick.wallet.history.entries import parse_position
 from tallystick.wallet.submission.used_ids import NoOutcome
 from tallystick.wallet.verification.settlement_accounts import fetch_settlement_account
@@ -132,15 +137,16 @@ class ReserveLedger:
     async def redeem(
         self, key: bytes, note: bytes, withdrawal: Withdrawal, clearance: Clearance
     ) -> Lookup:
-        """Redeem unless the clearance has changed. The deadline counts from before that check, so
-        nothing is redeemed later than `VALID_FOR_MS` after a hit or a block.
+        """Redeem unless the clearance has changed.
+
+        The deadline counts from a certified time before that check. Whatever this host's clock
+        shows, nothing is redeemed later than `STEP_VALID_FOR_MS` after its amount was blocked.
         """
-        checked_ms = self._wallet.now_ms()
-        height = (await self._wallet.controls(self.account)).height
-        if await self.fetch_clearance(withdrawal, height) != clearance:
+        header = (await self._wallet.controls(self.account)).proof.account.block.header
+        if await self.fetch_clearance(withdrawal, header.height) != clearance:
             return Lookup()
         build = partial(Redeem, asset=self._asset, amount_minor=withdrawal.amount_minor)
-        return await self._submit(key, note, build, checked_ms)
+        return await self._submit(key, note, build, header.time_ms)
 
     async def mark(self, key: bytes, note: bytes) -> Lookup:
         build = partial(Transfer, creditor=self.account, asset=self._asset, amount_minor=1)
@@ -157,7 +163,7 @@ class ReserveLedger:
         terms, now_ms = self._wallet.terms, checked_ms or self._wallet.now_ms()
         lookup = await self.look_up(key)
         id_ = derive_attempt_id(key, lookup.attempt)
-        valid_for_ms = min(VALID_FOR_MS, terms.max_validity_ms // 2)
+        valid_for_ms = min(STEP_VALID_FOR_MS, terms.max_validity_ms // 2)
         envelope = build_envelope(
             terms, self.account, id_, now_ms, valid_for_ms, note.ljust(32, b"\0")
         )

@@ -203,10 +203,14 @@ class ReserveStore:
         return {msgpack.decode(content, type=Withdrawal): Hold[hold] for content, hold in rows}
 
     def sum_postponed(self) -> tuple[int, int]:
-        """Return the redeemed and the unredeemed total, in minor units, of those not due."""
+        """Return the redeemed and the unredeemed total, in minor units, of those not due.
+
+        A seized withdrawal has no claim on the issuer's balance, so it is omitted.
+        """
         query = (
             "SELECT is_redeemed, sum(amount_minor) FROM "
-            "(SELECT * FROM withdrawals WHERE turn > 0 ORDER BY turn LIMIT -1 OFFSET ?) GROUP BY 1"
+            "(SELECT * FROM withdrawals WHERE turn > 0 ORDER BY turn LIMIT -1 OFFSET ?) "
+            "WHERE is_redeemed OR hold != 'SEIZED' GROUP BY 1"
         )
         totals: dict[int, int] = dict(self._execute(query, POSTPONED_PER_PASS_MAX))
         return totals.get(1, 0), totals.get(0, 0)

@@ -106,6 +106,8 @@ class Surveyor:
         config, store = self._config, self._store
         blocked_references = await self._ledger.fetch_blocked_references()
         has_whole_history = await self._find_withdrawals()
+        # Read before the lookups, so that a rival's redemption does not look like missing money.
+        balance_minor = await self._ledger.fetch_balance_minor()
         stop_reasons = list(self._read_messages())
         # One snapshot, so that a reconciled day always comes with all of its debits.
         with store.transaction():
@@ -138,10 +140,9 @@ class Surveyor:
             stop_reasons.append(f"The camt.053 of {entry.day} lacks the entry {entry.reference!r}.")
         if not position.is_sound:
             stop_reasons.append(_describe_unsound_position(position, config.asset))
-        unseized = (item.facts for item in withdrawals if item.facts.hold is not Hold.SEIZED)
-        unredeemed = (facts for facts in unseized if facts.redemption is Redemption.NONE)
-        balance_minor = await self._ledger.fetch_balance_minor()
-        stray_minor = balance_minor - held_minor - sum(facts.amount_minor for facts in unredeemed)
+        stray_minor = balance_minor - held_minor - _sum_unredeemed_minor(withdrawals)
+        if stray_minor < 0 and has_whole_history:  # an unread seizure could explain it
+            stop_reasons.append("Money for withdrawals is missing from the issuer's account.")
         payout_day = find_payout_day(config, self._now_ms, closing.day)
         return Survey(
             entries,
@@ -277,6 +278,11 @@ def record_redemption(store: ReserveStore, withdrawal: Withdrawal, lookup: Looku
 def format_money(amount_minor: int, asset: str) -> str:
     sign = "-" if amount_minor < 0 else ""
     return f"{sign}{format_amount(abs(amount_minor), asset_decimals(asset))} {asset}"
+
+
+def _sum_unredeemed_minor(withdrawals: list[OpenWithdrawal]) -> int:
+    unseized = (item.facts for item in withdrawals if item.facts.hold is not Hold.SEIZED)
+    return sum(facts.amount_minor for facts in unseized if facts.redemption is Redemption.NONE)
 
 
 def _describe_unsound_position(position: Position, asset: str) -> str:

@@ -12,6 +12,8 @@ from tallystick.network.wire.ids import PaymentId
 
 ATTEMPTS_MAX: Final = 2**16
 """Almost two years of rejections."""
+STEP_VALID_FOR_MS: Final = 600_000
+"""The longest validity of a step. The seizure of a withdrawal waits this long after its block."""
 
 Clearance = Literal["blocked", "pending", "unscreened", "clear"]
 """A withdrawal's screening, with the most restrictive value first."""

@@ -14,8 +14,10 @@ from sqlalchemy import select
 
 from tallystick.common.errors import require_present
 from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
+from tallystick.network.proofs.governance_records import ISSUER
 from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire.digest import ZERO
+from tallystick.services.compliance.cases.payment_enforcement import read_enforcements
 from tallystick.services.compliance.cases.views import CaseFile
 from tallystick.services.compliance.holds import load_legs_at
 from tallystick.services.compliance.restrictions import (
@@ -25,7 +27,11 @@ from tallystick.services.compliance.restrictions import (
     list_active_restrictions,
 )
 from tallystick.services.compliance.screening.hits import HitState, NextStep, has_bank
-from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.compliance.screening.stopped_payments import load_stopped_payments
+from tallystick.services.database.queries.bank_accounts import (
+    get_role_holders,
+    list_pooled_accounts,
+)
 from tallystick.services.database.queries.filters import LIMIT_MAX
 from tallystick.services.database.queries.name_lookup import lookup_account_bank
 from tallystick.services.database.queries.restriction_lookup import (
@@ -34,10 +40,11 @@ from tallystick.services.database.queries.restriction_lookup import (
 from tallystick.services.database.queries.versions import ControlQuery
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.ledger import id_suffix
-from tallystick.services.database.tables.screening import BLOCKED, HITS
+from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
 from tallystick.services.database.view_models import Asset
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.sql.batches import batched
+from tallystick.wallet.core.reserve_steps import STEP_VALID_FOR_MS
 
 _STEPS: Final[dict[HitState, NextStep]] = {
     "confirmed": "seize",
@@ -98,7 +105,10 @@ def build_blocked_amounts(
         if restriction.amount_minor and not restriction.by_authority:
             claims = _load_claims(snapshot, viewer, restriction)
             if claims or _is_ledger_block(restriction):
-                amounts.append(_assign_to_hit(restriction, claims))
+                amount = _assign_to_hit(restriction, claims)
+                if amount.step == "seize" and _may_be_redeemed(snapshot, restriction):
+                    amount = replace(amount, step="wait")
+                amounts.append(amount)
     # A release frees every asset under the reference, so it waits for all of them.
     undecided_keys = {amount.key for amount in amounts if amount.step != "release"}
     return [
@@ -144,6 +154,24 @@ def list_candidate_amounts(
     return build_blocked_amounts(
         snapshot, viewer, find_active_restrictions(snapshot, viewer, account, digests)
     )
+
+
+def _may_be_redeemed(snapshot: ReadSnapshot, restriction: IndexedRestriction) -> bool:
+    """Return whether a block is for a withdrawal whose `Redeem` has settled or can still settle.
+
+    Withdrawals share one balance, so its seizure would take the money of another.
+    """
+    bank, account = restriction.participant, restriction.accounts[0]
+    if account != get_role_holders(snapshot, bank).get(ISSUER):
+        return False
+    if account in list_pooled_accounts(snapshot, bank) or _is_ledger_block(restriction):
+        return False
+    if snapshot.as_of.time_ms <= restriction.time_ms + STEP_VALID_FOR_MS:
+        return True
+    is_payment = STOPPED.c.digest == restriction.reference, STOPPED.c.account == account
+    payments = load_stopped_payments(snapshot.connection, *is_payment)
+    enforcements = read_enforcements(snapshot, payments)
+    return not enforcements or any(enforcement.is_redeemed for enforcement in enforcements)
 
 
 def _is_ledger_block(restriction: IndexedRestriction) -> bool:

@@ -49,7 +49,7 @@ from tallystick.wallet.core.alert_facts import ROLE_FACT
 HitState = Literal["open", "cleared", "confirmed"]
 FreezeState = Literal["due", "done", "declined", "lift"]
 """The freeze of a confirmed hit's accounts. With "lift", the decision was reversed."""
-NextStep = Literal["review", "release", "seize"]
+NextStep = Literal["review", "release", "seize", "wait"]
 ID_BYTES: Final = 16
 REMITTANCE_TEXT: Final = "remittance text"
 """The role of a message's free text in a screening request, and of a name that was found in it."""

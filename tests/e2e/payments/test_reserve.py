@@ -22,6 +22,7 @@ from tallystick.wallet.core.reserve_statement import (
     format_statement_name,
     verify_reserve_statement,
 )
+from tallystick.wallet.core.reserve_steps import STEP_VALID_FOR_MS
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.submission.used_ids import NoOutcome, Word
 from tests.e2e.payments.reserve_harness import ASSET, BANK, Crash, Reserve, fix_rtgs_time
@@ -204,6 +205,55 @@ async def test_blocked_or_seized_withdrawal_is_not_paid_with_the_money_of_anothe
         assert (await reserve.settle(), await list_items(reserve)) == ([], [])
         assert [payout.amount_minor for payout in reserve.rtgs.paid] == [3_00, 2_00]
     assert await reserve.fetch_surplus_minor() == 0
+
+
+async def test_seizure_by_hand_that_races_a_redemption_stops_the_service(
+    reserve, monkeypatch
+) -> None:
+    network, issuer, signer = reserve.network, reserve.config.account, LocalSigner.generate()
+    reviewer_id, custody = (network.open_account("central-bank", signer) for _ in range(2))
+    service, send, now_ms = reserve.first.worker, reserve.wallet.send_once, reserve.wallet.now_ms
+    async with (
+        network.wallet("central-bank") as root,
+        network.wallet("central-bank", reviewer_id, signer) as reviewer,
+    ):
+
+        async def block_and_seize(holder, creditor):
+            flag = RestrictionFlag.BLOCK_AMOUNT
+            block = await root.restrict(holder, flag, amount="1.00", asset=ASSET, reference=digest)
+            assert await root.restrict(creditor, RestrictionFlag.NO_DEBITS)
+            seizure = await root.plan_seizure(
+                holder, creditor, "1.00", ASSET, reference=digest, cosigner=reviewer_id
+            )
+            assert await reviewer.endorse(seizure)
+            assert await root.seize(seizure)
+            return block.receipt.block.header.time_ms
+
+        async def send_after_seizure(redemption, timeout_s):
+            blocked_ms = await block_and_seize(issuer, custody)
+            assert redemption.valid_until_ms <= blocked_ms + STEP_VALID_FOR_MS
+            return await send(redemption, timeout_s)
+
+        assert await root.set_reviewers([reviewer_id])
+        digest = (await reserve.bank.pay(issuer, "1.00", ASSET)).receipt.outcome.digest
+        survey = await service.take_survey()
+        for amount in "2.00", "3.00":
+            await reserve.withdraw(amount)
+        with monkeypatch.context() as patch:
+            patch.setattr(reserve.wallet, "send_once", send_after_seizure)
+            patch.setattr(reserve.wallet, "now_ms", lambda: now_ms() + 60_000)  # a fast clock
+            assert await service.advance(survey)
+        for backup in None, b"":
+            reserve.first.restart(backup)
+            reserve.rtgs.replay()
+            (reason,) = await reserve.settle()
+            assert "missing from the issuer's account" in reason
+            assert (await list_items(reserve))[-1][:3] == ("balance", "issuer", -1_00)
+            assert [payout.amount_minor for payout in reserve.rtgs.orders] == [1_00]
+        await block_and_seize(custody, issuer)
+        assert await root.lift(issuer)
+    assert (await reserve.settle(), await list_items(reserve)) == ([], [])
+    assert [payout.amount_minor for payout in reserve.rtgs.paid] == [1_00, 2_00, 3_00]
 
 
 async def test_payout_needs_a_clear_result_and_held_withdrawals_stop_no_other(

@@ -235,3 +235,14 @@ def test_payout_keeps_the_form_that_was_validated_against_its_schema(config) -> 
         "<DbtrAcct><Id><Othr><Id>RTGS-EUR-RESERVE</Id></Othr></Id></DbtrAcct>"
         "<SttlmDt>2099-01-05</SttlmDt></LqdtyCdtTrf></LqdtyCdtTrf></Document>"
     )
+
+
+def test_seized_withdrawal_is_no_claim_while_it_is_postponed(records, monkeypatch) -> None:
+    monkeypatch.setattr("tallystick.services.reserve.store.POSTPONED_PER_PASS_MAX", 0)
+    store = records.store
+    seized, held = (Withdrawal(9, index, bytes(20), index, bytes([index])) for index in (1, 2))
+    with store.transaction():
+        page = HistoryPage([seized, held], [seized.digest], "9-3")
+        store.add_history_page(page, store.read_cursor())
+        store.postpone({seized: True, held: True})
+        assert store.sum_postponed() == (0, held.amount_minor)

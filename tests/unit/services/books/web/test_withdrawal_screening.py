@@ -11,7 +11,11 @@ from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.compliance.cases.payment_enforcement import read_enforcement
 from tallystick.services.compliance.screening.stopped_payments import load_stopped_payments
 from tallystick.services.database.tables.screening import STOPPED
-from tallystick.wallet.core.reserve_steps import derive_attempt_id, derive_redemption_key
+from tallystick.wallet.core.reserve_steps import (
+    STEP_VALID_FOR_MS,
+    derive_attempt_id,
+    derive_redemption_key,
+)
 from tests.books.ledgers import ALDER, CENTRAL
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
 from tests.unit.network.iso20022.samples import UETR
@@ -110,6 +114,42 @@ def test_hit_on_a_redeemed_withdrawal_leaves_no_block(gateway, is_blocked_first)
     )
     enforcement = gateway.run(gateway.harness.books.run_query(read_enforcement, payment))
     assert (enforcement.blocked_minor, enforcement.describe_outstanding_step()) == (0, "")
+
+
+@pytest.mark.parametrize("is_redeemed", [False, True])
+def test_case_prepares_a_seizure_only_after_every_redemption_has_expired(gateway, is_redeemed):
+    name, bank = "Evander Thulmark" if is_redeemed else "Isaura Pellgrave", gateway.bank
+    started_ms = gateway.ledger.now_ms
+    incoming = hold_back(gateway, name, gateway.issuer)
+    blocked_by_ms = gateway.ledger.now_ms
+    bank.decide(name, "confirm_hit")
+    case, _ = bank.find_hit(name)
+    form = {
+        "reference": gateway.scenario.digest(incoming.raw).hex(),
+        "creditor": gateway.scenario.blocked.account.hex(),
+        "signer": bank.root.account.hex(),
+        "cosigner": bank.reviewer.account.hex(),
+    }
+
+    def can_seize_at(time_ms):
+        gateway.ledger.now_ms = time_ms
+        gateway.ledger.seal()
+        gateway.harness.index_new_blocks()
+        officer = bank.officer()
+        is_offered = "Continue its seizure" in officer.open(case).text
+        assert ("Prepare the seizure" in officer.open(f"{case}/blocked").text) == is_offered
+        response = officer.send(f"{case}/blocked", action="plan", **form)
+        assert response.status == (303 if is_offered else 400)
+        return is_offered
+
+    assert not can_seize_at(started_ms + STEP_VALID_FOR_MS)
+    if is_redeemed:  # the fraud service has not lifted the block yet
+        redeem_at_second_attempt(gateway)
+    assert can_seize_at(blocked_by_ms + STEP_VALID_FOR_MS) != is_redeemed
+    if not is_redeemed:
+        seize(gateway, gateway.issuer, incoming.raw)
+    gateway.work(1)
+    assert gateway.read_blocked_minor(incoming.raw) == 0
 
 
 def test_refused_block_holds_its_withdrawal_without_freezing_the_others(gateway):
