@@ -18,10 +18,11 @@ from tallystick.deploy.founding import directory
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions import Transaction
 from tallystick.services.iso.directory import signed_file
+from tallystick.services.iso.directory.listing import Listing
 from tallystick.wallet.argument_checks import parse_or_generate_id
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.approvals import build_signed_transaction
-from tallystick.wallet.core.directory_listing import Listing, get_published_digest
+from tallystick.wallet.core.directory_change import get_published_digest
 from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.core.outcomes import Outcome, Settled
 from tallystick.wallet.errors import BadFile

@@ -263,16 +263,15 @@ def check(
         lines += [f"     {reason}" for reason in match.reasons]
         lines += [f"     {label}: {text}" for label, text in match.details]
     documents = [
-                {
-                    "list_name": match.list_name,
-                    "entry_id": match.entry_id,
-                    "fingerprint": match.fingerprint.hex(),
-                    "listed_name": match.listed_name,
-                    "score": match.score,
-                    "reasons": match.reasons,
-                    "details": dict(match.details),
-                }
-
+        {
+            "list_name": match.list_name,
+            "entry_id": match.entry_id,
+            "fingerprint": match.fingerprint.hex(),
+            "listed_name": match.listed_name,
+            "score": match.score,
+            "reasons": match.reasons,
+            "details": dict(match.details),
+        }
         for match in matches
     ]
     printable_lines = [strip_control_chars(line) for line in lines] or ["No match."]

@@ -9,6 +9,7 @@ from tallystick.deploy.bank.store_setup import Store
 from tallystick.deploy.doctor.findings import Finding, error_finding, ok_finding, warning_finding
 from tallystick.services.database.migration_runner import check_migration_allowed
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.iso.directory.listing import ListedBank
 from tallystick.services.iso.directory.signed_file import FILE_NAME
 from tallystick.services.iso.directory.store import (
     find_latest_publication,
@@ -16,7 +17,6 @@ from tallystick.services.iso.directory.store import (
     load_directory,
 )
 from tallystick.services.iso.directory.updater import DirectoryUpdater, Selection
-from tallystick.wallet.core.directory_listing import ListedBank
 
 
 class ListedCounterparties(Counterparties):

@@ -13,12 +13,12 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.transactions import Change
 from tallystick.services.iso.directory import signed_file
+from tallystick.services.iso.directory.listing import ListedBank, Listing, parse_listing
 from tallystick.services.iso.directory.signed_file import SignedDirectory, Warn
 from tallystick.services.iso.directory.updater import ROLE_TIMEOUT_S
 from tallystick.services.iso.interbank.bank_file import BankFile
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.change_file import FILE_BYTES_MAX, read_toml
-from tallystick.wallet.core.directory_listing import ListedBank, Listing, parse_listing
 from tallystick.wallet.core.tx_builder import ChangeParts, build_change
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.network_file import read_size_limited_file

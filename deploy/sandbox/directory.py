@@ -8,11 +8,11 @@ from tallystick.deploy.bank.settings import read_bank_settings
 from tallystick.deploy.founding import directory
 from tallystick.deploy.founding.party_folder import PartyFolder
 from tallystick.deploy.sandbox.layout import CENTRAL_BANK, Sandbox
+from tallystick.services.iso.directory.listing import ListedBank, Listing
 from tallystick.services.iso.directory.signed_file import SignedDirectory
 from tallystick.services.reserve.config import load_config as load_reserve
 from tallystick.wallet.argument_checks import parse_or_generate_id
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.directory_listing import ListedBank, Listing
 from tallystick.wallet.core.outcomes import Settled
 
 

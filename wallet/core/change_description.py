@@ -38,7 +38,7 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy, NewLimit
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
 from tallystick.wallet.core.account_record import AccountRecord
-from tallystick.wallet.core.directory_listing import get_published_digest
+from tallystick.wallet.core.directory_change import get_published_digest
 from tallystick.wallet.core.tx_builder import Terms
 
 _PER_PAYMENT_RULE: Final = 1

@@ -32,7 +32,7 @@ from localnet.hub_messages import Order
 from localnet.production import CENTRAL_BANK
 from localnet.waiting import wait_until_async
 from tallystick.common.clock import unix_ms
-from tallystick.common.errors import require_present
+from tallystick.common.errors import fail_invariant
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.known_shapes import ShapeCache
 from tallystick.network.iso20022.message_commitment import message_root
@@ -154,7 +154,8 @@ class HistoryWriter:
         copies, unidentified = [], []
         for message, announced, root, _ in payments:
             key = Key(Side.SENT if is_outgoing else Side.RECEIVED, other_bank, announced.payment)
-            content = require_present(message.content, "an invented message is invalid")
+            if (content := message.content) is None:
+                fail_invariant("an invented message is invalid")
             acknowledgement = MessageAcknowledgement(now_ms, token_bytes(32), token_bytes(64))
             until_ms, state = (None, State.ENDED) if is_outgoing else (now_ms, State.PENDING)
             evidence = key, root, content, announced, acknowledgement

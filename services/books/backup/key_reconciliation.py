@@ -154,7 +154,7 @@ async def repair(
         key_count += await erasure.destroy_keys(books, kinds, batch)
     has_lost_secret = await database.write(purge.has_lost_secret, vault)
     sampled_kinds = SEARCHABLE_KINDS if is_restore and has_lost_secret is not None else kinds
-    if has_lost_secret or await database.write(_list_stale_kinds, vault, sampled_kinds):
+    if has_lost_secret or bool(await database.write(_list_stale_kinds, vault, sampled_kinds)):
         await purge.rebuild_search_index(books, kinds)
     if not is_restore:
         await index_names(vault)

@@ -81,7 +81,8 @@ class RetentionRun:
             while position := await self._review_page(position, bool):
                 pass
         elif not self._result.paused:
-            position = await database.read(_POSITION.read) or b""
+            saved_position = await database.read(_POSITION.read)
+            position = saved_position or b""
             while not should_stop():
                 position = await self._review_page(position, should_stop)
                 await database.write(_POSITION.write, position)

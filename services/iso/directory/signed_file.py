@@ -22,6 +22,7 @@ from tallystick.network.wire import json_codec
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.iso.directory.listing import BANKS_MAX, ListedBank, Listing, parse_listing
 from tallystick.services.iso.interbank.bank_file import (
     BankFile,
     decode_bank_file,
@@ -29,13 +30,7 @@ from tallystick.services.iso.interbank.bank_file import (
     verify_with_ledger,
 )
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.directory_listing import (
-    BANKS_MAX,
-    ListedBank,
-    Listing,
-    get_published_digest,
-    parse_listing,
-)
+from tallystick.wallet.core.directory_change import get_published_digest
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.tabular.text_encoding import to_utf8
 from tallystick.wallet.transport.network_file import read_size_limited_file

@@ -19,7 +19,7 @@ from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.payee_directory import Entry
 from tallystick.services.personal_data.payee_entry import Payee, bic_identifier
 from tallystick.services.personal_data.vault import Vault
-from tallystick.wallet.core.directory_listing import get_published_digest
+from tallystick.wallet.core.directory_change import get_published_digest
 
 CHANGES_SCANNED_MAX: Final = 1_000
 """How many of the latest governance changes are searched for a publication."""

@@ -20,6 +20,7 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.directory import signed_file, store
+from tallystick.services.iso.directory.listing import ListedBank
 from tallystick.services.iso.directory.signed_file import SignedDirectory, Warn
 from tallystick.services.iso.interbank.bank_file import BankFile
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
@@ -28,7 +29,6 @@ from tallystick.services.personal_data.payee_directory import Entry, find_entrie
 from tallystick.services.personal_data.payee_entry import Payee, bic_identifier, build_payee
 from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.directory_listing import ListedBank
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.verification.settlement_accounts import fetch_role_account
 

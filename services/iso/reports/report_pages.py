@@ -52,12 +52,14 @@ class ReportPages:
         try:
             while size := await self._store_next_page(row, pages, draft_id := token_hex(16)):
                 sizes[draft_id] = size
-            if sizes and await self.database.write_durably(self._publish, row, sizes):
+            if not sizes:
+                return False
+            if await self.database.write_durably(self._publish, row, sizes):
                 await self.responses.announce_report(row.number, len(sizes))
         finally:
             with suppress(OperationalError):  # they expire instead
                 await self.database.write(report_store.delete_drafts, list(sizes))
-        return bool(sizes)
+        return True
 
     async def _store_next_page(
         self, row: MessageRow, pages: AsyncIterator[ReportFile], draft_id: str

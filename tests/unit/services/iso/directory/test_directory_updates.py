@@ -25,6 +25,7 @@ from tallystick.services.iso.config import IsoConfig
 from tallystick.services.iso.delivery.account_check import find_foreign_instructions
 from tallystick.services.iso.delivery.root_keys import RootKeys
 from tallystick.services.iso.directory import store, updater
+from tallystick.services.iso.directory.listing import ListedBank, Listing, parse_listing
 from tallystick.services.iso.directory.signed_file import SignedDirectory, encode_directory
 from tallystick.services.iso.directory.watch import DirectoryWatch
 from tallystick.services.iso.interbank import bank_file
@@ -32,7 +33,6 @@ from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescript
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.personal_data.payee_directory import add_payees, list_entries
 from tallystick.services.personal_data.payee_entry import build_payee
-from tallystick.wallet.core.directory_listing import ListedBank, Listing, parse_listing
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.harness import BooksHarness
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL, FakeLedger

@@ -1,8 +1,4 @@
-"""The list of banks in a participant directory, and the transaction that signs it.
-
-The governor sends an empty `Change` with the list's digest as `payload_root`. The ledger settles an
-empty change only for the governor, and shows it to every bank.
-"""
+"""The list of banks in a participant directory."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -16,7 +12,6 @@ from tallystick.network.iso20022.identifier_codes import find_bic_error
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.text_checks import is_printable, plain
-from tallystick.network.wire.transactions import Change, Transaction
 
 BANKS_MAX: Final = 1_000
 _TAG: Final = Tag(b"tallystick/directory")
@@ -68,14 +63,6 @@ def parse_listing(document: object) -> Listing:
     if errors := list(_iter_errors(listing)):
         raise bad_field_error("; ".join(errors))
     return listing
-
-
-def get_published_digest(transaction: Transaction) -> bytes | None:
-    """Return the digest of the list that a transaction publishes, if it publishes one."""
-    if not isinstance(transaction, Change) or not any(transaction.payload_root):
-        return None
-    has_effect = transaction.limits or transaction.tiers or transaction.assets or transaction.roles
-    return None if has_effect else transaction.payload_root
 
 
 def _iter_errors(listing: Listing) -> Iterator[str]:
