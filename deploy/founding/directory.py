@@ -13,9 +13,13 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.transactions import Change
 from tallystick.services.iso.directory import signed_file
-from tallystick.services.iso.directory.listing import ListedBank, Listing, parse_listing
+from tallystick.services.iso.directory.listing import (
+    ROLE_TIMEOUT_S,
+    ListedBank,
+    Listing,
+    parse_listing,
+)
 from tallystick.services.iso.directory.signed_file import SignedDirectory, Warn
-from tallystick.services.iso.directory.updater import ROLE_TIMEOUT_S
 from tallystick.services.iso.interbank.bank_file import BankFile
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.change_file import FILE_BYTES_MAX, read_toml

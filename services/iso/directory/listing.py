@@ -14,6 +14,8 @@ from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.text_checks import is_printable, plain
 
 BANKS_MAX: Final = 1_000
+ROLE_TIMEOUT_S: Final = 10.0
+"""How long to wait for the proof that a withdrawal account is the issuer's."""
 _TAG: Final = Tag(b"tallystick/directory")
 _HEAD_OFFICE: Final = "X" * 3
 _INSTITUTION: Final = "[A-Z0-9]{4}[A-Z]{2}[A-Z0-9]{2}"

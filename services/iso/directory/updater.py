@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from sqlalchemy import Connection
 
@@ -20,7 +20,7 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.directory import signed_file, store
-from tallystick.services.iso.directory.listing import ListedBank
+from tallystick.services.iso.directory.listing import ROLE_TIMEOUT_S, ListedBank
 from tallystick.services.iso.directory.signed_file import SignedDirectory, Warn
 from tallystick.services.iso.interbank.bank_file import BankFile
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
@@ -31,8 +31,6 @@ from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.verification.settlement_accounts import fetch_role_account
-
-ROLE_TIMEOUT_S: Final = 10.0
 
 
 class Selection(NamedTuple):
