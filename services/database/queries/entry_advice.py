@@ -18,6 +18,12 @@ _MARKER_ADVICE: Final = Advice(
     "This is a marker, not a payment. It moved no money and needs no action. The ISO 20022 gateway "
     "creates markers, and so does cancelling a payment request.",
 )
+_UNDISCLOSED_CODE: Final = "MS03"
+_UNDISCLOSED_ADVICE: Final = Advice(
+    f"Rejected by the gateway ({_UNDISCLOSED_CODE})",
+    "No money was moved. Ask your compliance team before you send the payment again.",
+)
+"""The code may stand for a freeze or a hidden limit, which a changed message must not evade."""
 _GATEWAY_REASONS: Final[Mapping[str, str]] = MappingProxyType(
     {
         "AB03": "not settled in time",
@@ -46,6 +52,8 @@ _GATEWAY_REASONS: Final[Mapping[str, str]] = MappingProxyType(
 
 def advice_for_entry(entry: Line | IndexedPayment) -> Advice:
     """Return the explanation and next step for an entry that did not settle."""
+    if entry.gateway_reason == _UNDISCLOSED_CODE:
+        return _UNDISCLOSED_ADVICE
     if (code := entry.gateway_reason) is not None:
         meaning = _GATEWAY_REASONS.get(code)
         suffix = f": {meaning} ({code})" if meaning else f" ({code})"

@@ -24,6 +24,7 @@ from tallystick.services.database.queries.bank_totals import count_rejections
 from tallystick.services.database.queries.statements import fetch_statement_totals
 from tallystick.services.database.tables.gateway import MESSAGES, SearchTokens
 from tallystick.services.database.tables.interbank import PASSED
+from tallystick.services.database.view_models import IndexedPayment
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.payment_source import fetch_payments_after
 from tallystick.services.iso.store.interbank_records import PASSED_RECORDS
@@ -131,6 +132,14 @@ def test_search_finds_every_attempt_and_links_the_later_one(harness, ledger, tre
     assert "Attempt 2" in treasurer.open(f"/payments/{second.place}").text
     (exact,) = search_api(harness, harness.bank(ledger.alder), SECOND_ATTEMPT.id.hex())
     assert exact.place == second.place
+
+
+def test_undisclosed_rejection_does_not_invite_a_changed_message(treasurer, monkeypatch):
+    assert "send a corrected message" in search_page(treasurer, REJECTED.uetr).text
+    monkeypatch.setattr(IndexedPayment, "gateway_reason", "MS03")
+    page = search_page(treasurer, REJECTED.uetr).text
+    assert "Ask your compliance team" in page
+    assert "corrected message" not in page
 
 
 def test_only_bank_that_owns_gateway_can_read_messages(harness, ledger):

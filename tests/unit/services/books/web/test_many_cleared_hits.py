@@ -63,10 +63,13 @@ def handle_hit(gateway):
     start_witness(gateway)
     officer.send("/hits", action="clear_hit", hits=hit["id"], text="A namesake.")
     for open_count in 1, 0:  # the case waits for the release
-        gateway.run(close_cleared_cases(gateway.harness.books, 2**50 - open_count * 2**30))
+        gateway.run(close_cleared_cases(gateway.harness.books, 2**42 - open_count * 2**30))
         assert gateway.bank.read_json("/v1/cases")["total"] == open_count
         gateway.work()
     assert gateway.is_delivered(incoming)
+    closed_case = officer.open(f"/cases/{hit['case']}").text
+    assert "Every hit is cleared." in closed_case
+    assert "· None" not in closed_case
 
 
 def test_no_statement_reads_the_cleared_hits(tmp_path):
