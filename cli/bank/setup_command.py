@@ -71,8 +71,10 @@ def set_up_bank(
     the command after an interruption and whenever you edit bank.toml. If signatures are missing,
     the command writes setup-approval.json for `tallystick approval sign`.
 
-    Exit codes: 0 if the bank is set up, 1 for an error, 3 if signatures or other banks' files are
-    still missing. A bad list file is an error, but does not stop a later run's other changes.
+    Exit codes: 0 if the bank is set up, 1 for an error, 3 if signatures in setup-approval.json or
+    other banks' files are still missing. A screening change that awaits two reviewers, such as
+    `instant_exempt_lists`, gives only a warning. A bad list file is an error, but does not stop a
+    later run's other changes.
     """
     request = SetupRequest(
         timeout,
