@@ -5,6 +5,7 @@
 The books service then files each alert in its customer's case (`cases.filing`).
 """
 
+import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
@@ -25,6 +26,10 @@ from tallystick.services.personal_data.identifiers import name_identifier
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched
 from tallystick.services.sql.changes import Topic, announce
+
+UNPAID_REASON: Final = "The gateway received payment {}, and has not paid it."
+"""Only this sentence links a stored alert to such a payment's id, so it never changes."""
+_UNPAID_PATTERN: Final = re.compile(UNPAID_REASON.format("([0-9a-f]{64})"))
 
 
 class AlertSource(StrEnum):
@@ -55,6 +60,12 @@ class AlertDetails(msgspec.Struct, frozen=True, omit_defaults=True):
     """The id under which sanctions screening clears or confirms the hit."""
     customer_name: str = ""
     """The name of a customer of the payment hub. If it is set, all details are encrypted."""
+
+    @property
+    def unpaid_id(self) -> bytes | None:
+        """The id of the alert's payment, if the gateway had it screened without paying it."""
+        match = _UNPAID_PATTERN.fullmatch(self.reasons[0]) if self.reasons else None
+        return bytes.fromhex(match[1]) if match else None
 
 
 @dataclass(frozen=True, slots=True)

@@ -188,13 +188,11 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
         ),
         RejectReason.DENIED: Advice(
             "Denied by the payer's bank",
-            "The funds have been returned to the account. Contact the bank before you send "
-            "the payment again.",
+            "Nothing was paid. Contact the bank before you send the payment again.",
         ),
         RejectReason.CANCELLED: Advice(
             "Cancelled by the payer",
-            "The funds have been returned to the account. If the payment is still needed, "
-            "send it again with a new id.",
+            "Nothing was paid. If the payment is still needed, send it again with a new id.",
         ),
         RejectReason.NOT_WAITING: Advice(
             "The payment is no longer held",
@@ -202,8 +200,8 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
         ),
         RejectReason.KEYS_REPLACED: Advice(
             "Account keys changed while the payment was held",
-            "The funds have been returned to the account. If the payment is still needed, "
-            "sign it with the new keys and send it with a new id.",
+            "Nothing was paid. If the payment is still needed, sign it with the new keys and "
+            "send it with a new id.",
         ),
         RejectReason.TOO_MANY_WAITING: Advice(
             "Too many held payments on this account",
@@ -211,8 +209,7 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
         ),
         RejectReason.NOBODY_DECIDED: Advice(
             "Not reviewed in time",
-            "The funds have been returned to the account. Contact the bank, then send the "
-            "payment again with a new id.",
+            "Nothing was paid. Contact the bank, then send the payment again with a new id.",
         ),
         RejectReason.OWN_PAYMENT: Advice(
             "You cannot review your own payment", "Ask another reviewer at your bank to release it."
@@ -233,8 +230,7 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
         ),
         RejectReason.A_PERSON_DECIDES: Advice(
             "Held for review by the bank",
-            "No action is needed. The payment will either settle, or the funds will be "
-            "returned to the account.",
+            "No action is needed. The payment will either settle or end unpaid.",
         ),
         RejectReason.DECLINED: Advice(
             "Declined",
@@ -302,7 +298,7 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
         ),
         RejectReason.VOIDED: Advice(
             "Authorization voided",
-            "The reserved funds have been returned to the account. No action is needed.",
+            "Nothing was paid. No action is needed.",
         ),
         RejectReason.AUTHORIZATION_EXPIRED: Advice(
             "Authorization expired",
@@ -311,8 +307,7 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
         ),
         RejectReason.UNMATCHED: Advice(
             "The counterparty did not commit in time",
-            "The reserved funds have been returned to the account. Agree on a new deadline, "
-            "then commit again.",
+            "Nothing was paid. Agree on a new deadline, then commit again.",
         ),
         RejectReason.NOT_PENDING: Advice(
             "The payment is not pending",

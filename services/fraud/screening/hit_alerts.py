@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 from sqlalchemy import Connection, func, select
 
 from tallystick.services.compliance.alerts import (
+    UNPAID_REASON,
     AlertDetails,
     AlertSide,
     AlertSource,
@@ -213,7 +214,7 @@ def _build_alert(finding: Finding, role: str, hit: Hit, now_ms: int) -> NewAlert
     elif payment:
         side = AlertSide.OUTGOING
     elif finding.attempt:
-        reasons.insert(0, f"The gateway received payment {finding.attempt}, and has not paid it.")
+        reasons.insert(0, UNPAID_REASON.format(finding.attempt))
     return NewAlert(
         AlertSource.SANCTIONS,
         finding.bank,

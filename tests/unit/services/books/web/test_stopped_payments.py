@@ -84,6 +84,8 @@ def test_confirming_blocks_a_held_payments_amount_and_nothing_else(gateway, monk
     page = officer.open(case)
     assert ("data-waiting" in page.html, "Seize the money" in page.text) == (False, True)
     assert gateway.read_blocked_minor(raw) == 8_00
+    outcome = officer.open(re.search(r'amount money"><a href="([^"]+)', page.html)[1]).text
+    assert ("Nothing was paid" in outcome, "returned to" in outcome) == (True, False)
     gateway.scenario.seal(
         "!overdrawn paid",
         ledger.make_transfer(gateway.account, gateway.birch, 2_01),

@@ -27,6 +27,7 @@ def test_every_ledger_reason_has_specific_advice(reason: RejectReason) -> None:
     assert advice.do.endswith(".")
     assert not advice.title.endswith(".")
     assert reason.code not in advice.title + advice.do
+    assert "returned to" not in advice.do  # a sanctions hit may have blocked the funds
 
 
 def test_advice_never_suggests_evading_limit() -> None:

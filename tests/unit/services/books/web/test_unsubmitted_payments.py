@@ -1,0 +1,71 @@
+"""Officers see, and can release, the blocked payments that the gateway never submitted."""
+
+from uuid import UUID
+
+from sqlalchemy import select
+
+from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.services.database.tables.gateway import MESSAGES
+from tallystick.services.iso.messages.payment_status import Verdict
+from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.stored_messages import encrypt_messages
+from tests.books.receiving_bank import open_receiving_bank
+from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
+from tests.unit.services.books.web.outgoing_hits import build_refund_gate
+
+NAME = "Halvard Isenkrau"
+
+
+def refuse_payment(gateway, uetr):
+    """Store a payment of the customer, and have it screened as the gateway does on refusing it."""
+    text = sample_document().replace(UETR, uetr).replace("Müller &amp; Söhne", NAME)
+    message, id_ = parse_single_message(text), derive_payment_id("pacs.008", uetr)
+    rows, now_ms = encrypt_messages(gateway.vault, [message], {}), gateway.ledger.now_ms
+    gateway.run(gateway.database.write(message_store.add_messages, 1, rows, now_ms, now_ms))
+    row = gateway.run(gateway.database.read(message_store.find_messages, [id_]))[id_]
+    assert report_status(gateway, row, message) == "PDNG"
+    gateway.work(rounds=1)
+    return row, message
+
+
+def report_status(gateway, row, message):
+    """Return a refused payment's status, and suspend its message after BLCK."""
+    gate = build_refund_gate(gateway)
+    rejections = {row.number: Verdict("RJCT", "MS03", is_from_marker=True)}
+    status = gateway.run(gate.screen_rejected([(row, message)], rejections))[row.number].status
+    if status == "BLCK":
+        answer = message_store.Answer(row.key.hex()[-32:], row.number, status, b"", 1)
+        gateway.run(gateway.database.write(message_store.add_interim_responses, [answer]))
+        gateway.run(gate.suspend_blocked_messages([row], gateway.ledger.now_ms))
+    return status
+
+
+def count_due_messages(gateway):
+    query = select(MESSAGES.c.number).where(MESSAGES.c.due_ms.is_not(None))
+    return len(gateway.run(gateway.database.read(lambda store: store.execute(query).all())))
+
+
+def test_frozen_customers_payments_are_in_their_case_and_rejected_after_clearing(tmp_path):
+    first, later, after_closing = (str(UUID(int=number, version=4)) for number in range(3))
+    with open_receiving_bank(tmp_path) as gateway:
+        bank = gateway.bank
+        bank.import_name(NAME)
+        gateway.harness.index_new_blocks()
+        payments = [refuse_payment(gateway, first)]
+        bank.decide(NAME, "confirm_hit")
+        payments.append(refuse_payment(gateway, later))
+        page = bank.sign_in().open(bank.find_hit(NAME)[0])
+        assert "The gateway stops this customer" in page.text
+        assert "2 payments stopped at the gateway" in page.text
+        assert later in page.text
+
+        assert gateway.close_case(NAME).status == 303
+        payments.append(refuse_payment(gateway, after_closing))
+        (case,) = bank.read_json("/v1/cases")["cases"]
+        assert after_closing in bank.sign_in().open(f"/cases/{case['number']}").text
+        assert [report_status(gateway, *payment) for payment in payments] == ["BLCK"] * 3
+        assert count_due_messages(gateway) == 0
+
+        assert bank.decide(NAME, "clear_hit").status == 303
+        assert count_due_messages(gateway) == 3
+        assert [report_status(gateway, *payment) for payment in payments] == ["RJCT"] * 3
