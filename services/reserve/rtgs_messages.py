@@ -80,7 +80,10 @@ def read_rtgs_file(content: bytes, settings: ReserveSettings) -> list[RtgsEvent]
     for name, document in parse_documents(content):
         if name == NOTIFICATION:
             for report in _list_reports(document, "BkToCstmrDbtCdtNtfctn/Ntfctn", settings):
-                events += (_read_notified(entry, settings.asset) for entry in _iter_booked(report))
+                events += (
+                    _read_notified_entries(entry, settings.asset)
+                    for entry in _iter_booked_entries(report)
+                )
         elif name == STATEMENT:
             reports = _list_reports(document, "BkToCstmrStmt/Stmt", settings)
             events += (_read_page(document, report, settings.asset, content) for report in reports)
@@ -162,11 +165,11 @@ def _list_reports(document: Element, path: str, settings: ReserveSettings) -> li
     return reports
 
 
-def _iter_booked(report: Element) -> Iterator[Element]:
+def _iter_booked_entries(report: Element) -> Iterator[Element]:
     return (entry for entry in report.iterfind("Ntry") if _require_text(entry, "Sts/Cd") == "BOOK")
 
 
-def _read_notified(entry: Element, asset: str) -> Entry:
+def _read_notified_entries(entry: Element, asset: str) -> Entry:
     amount_minor, details = _read_amount(entry, asset), _get_details(entry)
     reference = _read_reference(entry)
     # Some systems give the calendar date as the booking date, and the business date as value date.
@@ -197,7 +200,7 @@ def _read_page(document: Element, report: Element, asset: str, content: bytes) -
             _read_end_to_end_id(entry),
             funder="",
         )
-        for index, entry in enumerate(_iter_booked(report), start=1)
+        for index, entry in enumerate(_iter_booked_entries(report), start=1)
     )
     return StatementPage(
         day,

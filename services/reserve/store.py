@@ -202,7 +202,7 @@ class ReserveStore:
         rows = self._execute(query, self.count_active_withdrawals() + POSTPONED_PER_PASS_MAX)
         return {msgpack.decode(content, type=Withdrawal): Hold[hold] for content, hold in rows}
 
-    def sum_postponed(self) -> tuple[int, int]:
+    def sum_postponed_withdrawals(self) -> tuple[int, int]:
         """Return the redeemed and the unredeemed total, in minor units, of those not due.
 
         A seized withdrawal has no claim on the issuer's balance, so it is omitted.

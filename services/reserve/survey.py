@@ -115,7 +115,7 @@ class Surveyor:
             open_entries = store.list_open_entries()
             store.update_blocks(blocked_references, knows_seizures=has_whole_history)
             holds = store.read_due_withdrawals()
-            refunds_minor, held_minor = store.sum_postponed()
+            refunds_minor, held_minor = store.sum_postponed_withdrawals()
             reports = {row: self._read_reports(row) for row in holds}
         withdrawals = [
             await self._examine_withdrawal(row, holds[row], closing, *reports[row]) for row in holds

@@ -173,17 +173,17 @@ def _reopen_later_hits(connection: Connection, vault: Vault, old_state: Screenin
     Rows whose encryption keys are lost or erased are left out.
     """
     reset_fields = {"state": "open", "decided_ms": None, "first_approver": None, "is_dormant": None}
-    hits = ({**hit, **reset_fields} for hit in _omit_erased(vault, old_state.hits))
+    hits = ({**hit, **reset_fields} for hit in _omit_erased_rows(vault, old_state.hits))
     added_count = _insert_missing_rows(connection, HITS, ("id",), hits)
     for batch in batched(old_state.blocked):
         hit_ids = find_present(connection, HITS.c.id, (row["hit"] for row in batch))
         blocked_rows = [row for row in batch if row["hit"] in hit_ids]
         _insert_missing_rows(connection, BLOCKED, ("digest", "hit"), blocked_rows)
-    _insert_missing_rows(connection, ALERTS, ("key",), _omit_erased(vault, old_state.alerts))
+    _insert_missing_rows(connection, ALERTS, ("key",), _omit_erased_rows(vault, old_state.alerts))
     return added_count
 
 
-def _omit_erased(vault: Vault, rows: _Rows) -> Iterator[Mapping[str, Any]]:
+def _omit_erased_rows(vault: Vault, rows: _Rows) -> Iterator[Mapping[str, Any]]:
     for batch in batched(rows):
         unerased_people = vault.filter_not_erased(row["person"] for row in batch)
         yield from (row for row in batch if row["person"] in unerased_people)

@@ -85,7 +85,7 @@ def claim_heads(
     """
     heads, recorded = _read_heads(connection), read_recorded_position(connection)
     current = outdated = None
-    for head in _select_in_use(heads, owner) or _select_abandoned(connection, heads):
+    for head in _select_in_use(heads, owner) or _select_abandoned_heads(connection, heads):
         is_usable = head.state != HistoryState.NEW and head.feature_version == VERSION
         is_complete = head.position <= recorded and head.decode_gap_ends().issubset(gap_ends)
         if is_usable and is_complete and head.state == HistoryState.CURRENT:
@@ -146,7 +146,7 @@ def _select_in_use(heads: Sequence[Head], owner: str) -> list[Head]:
     return [head for head in heads if head.owner == owner and head.state != HistoryState.RETIRED]
 
 
-def _select_abandoned(connection: Connection, heads: Sequence[Head]) -> list[Head]:
+def _select_abandoned_heads(connection: Connection, heads: Sequence[Head]) -> list[Head]:
     """Return the heads of a service that is not running, as after a change of `account`."""
     owners = {head.owner for head in heads if head.state == HistoryState.CURRENT}
     if owners:

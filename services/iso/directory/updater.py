@@ -80,7 +80,9 @@ class DirectoryUpdater:
             with suppress(OperationalError, Refused):  # the books service may never have run
                 latest = await self.books.run_query(store.find_latest_publication)
         stored = None if content is None else signed_file.decode_directory(content)
-        offered = await self._read_offered(max(latest, stored.position) if stored else latest)
+        offered = await self._read_offered_directory(
+            max(latest, stored.position) if stored else latest
+        )
         directory = offered or stored
         if is_stale := latest > (directory.position if directory else (0, 0)):
             self.warn(
@@ -131,7 +133,9 @@ class DirectoryUpdater:
             store.write_directory, vault, self.bank, update.write, author, self.wallet.now_ms()
         )
 
-    async def _read_offered(self, position_min: tuple[int, int]) -> SignedDirectory | None:
+    async def _read_offered_directory(
+        self, position_min: tuple[int, int]
+    ) -> SignedDirectory | None:
         path = self.exchange / signed_file.FILE_NAME
         try:
             if not await asyncio.to_thread(path.is_file):

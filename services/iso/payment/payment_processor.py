@@ -244,7 +244,7 @@ class PaymentProcessor:
         unsigned = [payment for payment in unsigned if payment[0].number not in blocked]
         routed, refusals = await self._route_payments(unsigned, routes, lookup_ms)
         by_bank = await self._approval_stage.apply(routed, approvals, refusals)
-        if postponed := await self._ledger.capacity.remove_postponed(by_bank.values()):
+        if postponed := await self._ledger.capacity.remove_postponed_payments(by_bank.values()):
             yield dict.fromkeys(postponed, POSTPONED)
         reports = asyncio.Queue[StatusesByMessage | None]()
         report = reports.put_nowait

@@ -85,7 +85,7 @@ class WaitingCapacity:
             for message in filter(is_payment_message, messages)
         )
 
-    async def remove_postponed(self, groups: Collection[list[RoutedPayment]]) -> set[int]:
+    async def remove_postponed_payments(self, groups: Collection[list[RoutedPayment]]) -> set[int]:
         """During a shortage, take out the payments whose messages are not worth sending yet."""
         payments = [payment for group in groups for payment in group]
         if not (self.is_full() and payments):

@@ -91,11 +91,11 @@ async def test_instances_share_the_places_of_held_payments_and_those_in_flight(
         assert first.should_refuse(messages)
         instant = route(orders[8], payments[8].row, may_hold=False)
         group = [*late, instant]
-        assert await first.remove_postponed([group]) == {late[0].row.number}
+        assert await first.remove_postponed_payments([group]) == {late[0].row.number}
         assert group == [instant]
 
         monkeypatch.setattr(waiting_room, "RESERVE", bounds.WAITING_MAX - 6)
-        assert not await first.remove_postponed([late])
+        assert not await first.remove_postponed_payments([late])
         assert not first.should_refuse(messages)
         assert await database.write(sign, first, payments[7:]) == late
 

@@ -245,4 +245,4 @@ def test_seized_withdrawal_is_no_claim_while_it_is_postponed(records, monkeypatc
         page = HistoryPage([seized, held], [seized.digest], "9-3")
         store.add_history_page(page, store.read_cursor())
         store.postpone({seized: True, held: True})
-        assert store.sum_postponed() == (0, held.amount_minor)
+        assert store.sum_postponed_withdrawals() == (0, held.amount_minor)
