@@ -13,6 +13,7 @@ from tallystick.consensus.raft.messages import (
     MESSAGE,
     AppendEntries,
 )
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.ledger.block_data import decode_block
@@ -91,11 +92,11 @@ def test_raft_replaces_validator_under_faults(seed: int) -> None:
     )
 
 
-@pytest.mark.parametrize("seed", [30_003, 30_004, 30_010])
-def test_next_leader_adopts_closing_block_after_crash(
-    seed: int,
-) -> None:
-    simulation = RaftSpareSimulation(plan_for(seed))
+@pytest.mark.parametrize(
+    ("seed", "level"), [(30_003, NEWEST), (30_004, NEWEST), (30_011, NEWEST), (30_010, 9)]
+)
+def test_next_leader_adopts_closing_block_after_crash(seed: int, level: int) -> None:
+    simulation = RaftSpareSimulation(replace(plan_for(seed), level=level))
     simulation.world.kills_closer = True  # type: ignore[attr-defined]
     simulation.run_fault_phase()
     simulation.run_recovery_phase()
