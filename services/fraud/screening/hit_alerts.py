@@ -2,18 +2,18 @@
 
 from collections import defaultdict
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from sqlalchemy import Connection, func, select
 
 from tallystick.services.compliance.alerts import (
     UNPAID_REASON,
-    AlertDetails,
     AlertSide,
-    AlertSource,
     NewAlert,
     raise_alerts,
 )
+from tallystick.services.compliance.cases.match_alerts import build_match_alert
 from tallystick.services.compliance.restores.account_stops import stop_debtor
 from tallystick.services.compliance.restores.dormant_hits import wake_hits
 from tallystick.services.compliance.screening.hits import (
@@ -38,10 +38,6 @@ from tallystick.services.compliance.screening.stopped_payments import stop_payme
 from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.fraud.screening.decision_scope import covers_match, identify_party
 from tallystick.services.personal_data.vault import Vault
-from tallystick.wallet.core.alert_facts import ROLE_FACT
-
-DESCRIBED_MAX: Final = 10
-"""Maximum number of matches that an alert describes. The hit keeps all of them."""
 
 _RECORDING_LOCK: Final = int.from_bytes(b"hits")
 """The advisory lock that keeps concurrent writers from each storing a hit for the same party."""
@@ -185,51 +181,18 @@ def _find_hits_and_new_matches(
 
 
 def _build_alert(finding: Finding, role: str, hit: Hit, now_ms: int) -> NewAlert:
-    party = finding.party
-    payment = finding.payment
     position = finding.position
-    top_matches = hit.matches[:DESCRIBED_MAX]
-    reasons = [
-        f'{match.list_name} entry {match.entry_id}, "{match.listed_name}", scores {match.score}: '
-        f"{'; '.join(match.reasons)}."
-        for match in top_matches
-    ]
-    if omitted_count := len(hit.matches) - len(top_matches):
-        reasons.append(f"{omitted_count} more entries match with lower scores.")
-    facts = [
-        (ROLE_FACT, role),
-        ("Identifiers", ", ".join(party.identifiers)),
-        ("Date of birth", party.birth_date),
-    ]
-    for match in top_matches:
-        facts += [
-            (f"{match.list_name} {match.entry_id}: {label}", text) for label, text in match.details
-        ]
-    side = None
+    digest = finding.payment.digest if finding.payment else None
+    side, remark = None, ""
     if finding.unscreened_position is not None:
         side = AlertSide.OUTGOING
-        reasons.insert(0, "The ledger accepted this payment without a screening result.")
+        remark = "The ledger accepted this payment without a screening result."
     elif position is not None:
         side = AlertSide.INCOMING
-    elif payment:
+    elif finding.payment:
         side = AlertSide.OUTGOING
     elif finding.attempt:
-        reasons.insert(0, UNPAID_REASON.format(finding.attempt))
-    return NewAlert(
-        AlertSource.SANCTIONS,
-        finding.bank,
-        key=f"{hit.id.hex()} {payment.digest.hex() if payment else finding.attempt or position}",
-        title=", ".join(dict.fromkeys(match.list_name for match in hit.matches)),
-        raised_ms=now_ms,
-        account=finding.account,
-        side=side,
-        position=position,
-        digest=payment.digest if payment else None,
-        details=AlertDetails(
-            tuple(reasons),
-            tuple((label, text) for label, text in facts if text),
-            party.display_name,
-            hit.id.hex(),
-        ),
-        subject_marks=party.marks,
-    )
+        remark = UNPAID_REASON.format(finding.attempt)
+    occasion = digest.hex() if digest is not None else finding.attempt or str(position)
+    alert = build_match_alert(finding.bank, hit, finding.party, role, occasion, remark, now_ms)
+    return replace(alert, account=finding.account, side=side, position=position, digest=digest)

@@ -216,6 +216,7 @@ class RefundGate:
         hits = await read(payment_findings.read_payment_hits, self.payer, ids)
         if dormant := {hit.id for group in hits.values() for hit in group if hit.is_dormant}:
             await self.books.database.write(wake_hits, self.vault, self.bank, dormant, unix_ms())
+        await self.screening.report_unpaid(self.payer, [id_ for id_ in ids if hits[id_]])
         valid_ids = set[bytes]()
         if cleared := {
             hit.id for group in hits.values() for hit in group if hit.state == "cleared"

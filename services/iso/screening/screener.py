@@ -7,7 +7,7 @@ whether it must wait before it reports a rejection or delivers a message.
 import asyncio
 import math
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Final
 
@@ -15,6 +15,10 @@ from sqlalchemy import Connection
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.messages import Message, salvage_messages
+from tallystick.services.compliance.cases.match_alerts import (
+    find_unreported_hits,
+    report_unpaid_payments,
+)
 from tallystick.services.compliance.screening import hits
 from tallystick.services.compliance.screening.hits import ScreenedParty
 from tallystick.services.compliance.screening.lists import (
@@ -101,13 +105,23 @@ class MessageScreening:
         message number.
         """
         numbers = {number for number, verdict in verdicts.items() if verdict.status == REJECTED}
-        rejected = []
+        rejected, ids = [], []
         for row, message in (item for item in payments if item[0].number in numbers):
+            ids.append(row.key)
             if message and self.is_instant(row, message):
                 self.debtors.may_have_stops = True  # it may predate a change of the setting
             else:
                 rejected.append(row)
-        return verdicts | dict.fromkeys(await self.find_undecided(payer, rejected), HELD)
+        undecided = await self.find_undecided(payer, rejected)
+        await self.report_unpaid(payer, ids)
+        return verdicts | dict.fromkeys(undecided, HELD)
+
+    async def report_unpaid(self, payer: bytes, ids: Collection[bytes]) -> None:
+        """Put these failed payments into the cases of their hits, unless they are there."""
+        if ids and await self._database.read(find_unreported_hits, payer, ids):
+            await self._database.write_durably(
+                report_unpaid_payments, self._vault, self._bank, payer, ids, unix_ms()
+            )
 
     async def screen_rejected(
         self,

@@ -16,13 +16,16 @@ from tests.unit.services.books.web.outgoing_hits import build_refund_gate
 NAME = "Halvard Isenkrau"
 
 
-def refuse_payment(gateway, uetr):
+def refuse_payment(gateway, uetr, is_signed=False):
     """Store a payment of the customer, and have it screened as the gateway does on refusing it."""
     text = sample_document().replace(UETR, uetr).replace("Müller &amp; Söhne", NAME)
     message, id_ = parse_single_message(text), derive_payment_id("pacs.008", uetr)
     rows, now_ms = encrypt_messages(gateway.vault, [message], {}), gateway.ledger.now_ms
     gateway.run(gateway.database.write(message_store.add_messages, 1, rows, now_ms, now_ms))
     row = gateway.run(gateway.database.read(message_store.find_messages, [id_]))[id_]
+    if is_signed:
+        request = gateway.account.account, [(row, message)], 2**60, {id_: ()}
+        gateway.run(gateway.database.write(gateway.screening.add_outgoing_requests, *request))
     assert report_status(gateway, row, message) == "PDNG"
     gateway.work(rounds=1)
     return row, message
@@ -53,7 +56,10 @@ def test_frozen_customers_payments_are_in_their_case_and_rejected_after_clearing
         gateway.harness.index_new_blocks()
         payments = [refuse_payment(gateway, first)]
         bank.decide(NAME, "confirm_hit")
-        payments.append(refuse_payment(gateway, later))
+        payments.append(refuse_payment(gateway, later, is_signed=True))
+        for _ in range(2):
+            assert report_status(gateway, *payments[-1]) == "BLCK"
+        gateway.work(rounds=1)
         page = bank.sign_in().open(bank.find_hit(NAME)[0])
         assert "The gateway stops this customer" in page.text
         assert "2 payments stopped at the gateway" in page.text
