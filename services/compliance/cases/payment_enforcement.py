@@ -6,11 +6,11 @@ hand counts like one of the service, and a restore repeats nothing.
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 from itertools import pairwise
 from typing import Any, Final, Literal
 
-from sqlalchemy import ColumnElement, Row, select
+from sqlalchemy import ColumnElement, Row, Select, select
 
 from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
 from tallystick.network.proofs.governance_records import ISSUER
@@ -49,7 +49,7 @@ from tallystick.services.database.queries.restriction_lookup import (
 )
 from tallystick.services.database.queries.running_totals import fetch_running_totals
 from tallystick.services.database.read_snapshot import ReadSnapshot
-from tallystick.services.database.tables.ledger import id_suffix
+from tallystick.services.database.tables.ledger import Tables, id_suffix
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.database.visibility import Viewer
 from tallystick.wallet.core.reserve_steps import (
@@ -400,7 +400,11 @@ def _load_outcomes(
     snapshot: ReadSnapshot, condition: ColumnElement[bool]
 ) -> Sequence[Row[*tuple[Any, ...]]]:
     """Return the rows of `payments` that meet a condition, in ledger order."""
-    tables = snapshot.tables
+    return snapshot.connection.execute(_select_outcomes(snapshot.tables).where(condition)).all()
+
+
+@lru_cache(maxsize=2)
+def _select_outcomes(tables: Tables) -> Select[*tuple[Any, ...]]:
     payments, accounts, assets = tables.payments.c, tables.accounts.c, tables.assets.c
     is_payer = accounts.number == payments.payer
     query = select(
@@ -412,8 +416,7 @@ def _load_outcomes(
         select(assets.code).where(assets.number == payments.asset).label("asset"),
     )
     # A transaction that reuses the id is rejected, and says nothing about the one that has it.
-    query = query.where(condition, payments.reason != RejectReason.ID_TAKEN.number)
-    return snapshot.connection.execute(query.order_by(payments.position)).all()
+    return query.where(payments.reason != RejectReason.ID_TAKEN.number).order_by(payments.position)
 
 
 def _read_blocks(

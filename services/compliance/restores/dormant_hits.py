@@ -36,6 +36,12 @@ _WARNING: Final = (
     "This hit was cleared, but the database was restored, and a later decision may have been lost."
 )
 _STOPPING_HITS: Final = select(BLOCKED.c.hit).join(STOPPED, STOPPED.c.digest == BLOCKED.c.digest)
+_WAKE: Final = (
+    update(HITS)
+    .where(HITS.c.is_dormant, HITS.c.state.not_in(("cleared", "confirmed")))
+    .values(is_dormant=None)
+    .returning(HITS.c.id)
+)
 
 
 def reopen_cleared_hits(connection: Connection, vault: Vault, bank: int, now_ms: int) -> None:
@@ -55,10 +61,8 @@ def wake_hits(
     connection: Connection, vault: Vault, bank: int, ids: Collection[bytes], now_ms: int
 ) -> None:
     """Ask the officers to decide those of these hits that are dormant."""
-    is_dormant = HITS.c.is_dormant, HITS.c.state.not_in(("cleared", "confirmed"))
-    waking = update(HITS).where(has_bank(bank), *is_dormant).values(is_dormant=None)
     for batch in batched(ids):
-        statement = waking.where(HITS.c.id.in_(batch)).returning(HITS.c.id)
+        statement = _WAKE.where(has_bank(bank), HITS.c.id.in_(batch))
         for hit in load_hits(connection, vault, bank, connection.scalars(statement).all()):
             raise_hit_alert(connection, vault, bank, hit, _TITLE, _WARNING, now_ms)
 

@@ -8,7 +8,18 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
-from sqlalchemy import Connection, Select, bindparam, delete, insert, select, union, update
+from sqlalchemy import (
+    Connection,
+    Select,
+    bindparam,
+    delete,
+    func,
+    insert,
+    literal_column,
+    select,
+    union,
+    update,
+)
 
 from tallystick.services.compliance.screening.hits import RESCREEN_MESSAGES, ScreenedParty
 from tallystick.services.database.tables.gateway import FORMER_ACCOUNTS, GATEWAY
@@ -34,6 +45,9 @@ _NO_KEY: Final = b"\xff" * ID_BYTES
 """Ends the `people` of a request with `LOST_NAMES`. Release 0.4.0 does not know that marker, but
 never clears an outgoing payment that names a person without a key.
 """
+KEY_PAYER: Final = func.substr(REQUESTS.c.key, literal_column("1"), literal_column("20"))
+KEY_PAYMENT_ID: Final = func.substr(REQUESTS.c.key, literal_column("21"), literal_column("32"))
+"""These two are `split_request_key` in SQL."""
 _INBOUND: Final = b"i"
 _PARTIES: Final = msgspec.msgpack.Decoder(tuple[ScreenedParty, ...])
 _BY_KEYS: Final = select(REQUESTS).where(REQUESTS.c.key.in_(bindparam("keys", expanding=True)))
@@ -219,9 +233,8 @@ def discard_clear_results(connection: Connection, bank: int, account: bytes) -> 
 
 def withhold_message(connection: Connection, key: bytes, position: int | None) -> None:
     """Keep a settled payment's message from the payment hub, if it is not delivered yet."""
-    statement = update(REQUESTS).filter_by(key=key)
-    statement = statement.values(is_clear=False, position=position, until_ms=FOREVER_MS)
-    change_rows(connection, Topic.SCREENED, statement)
+    values = {"keys": [key], "is_clear": False, "position": position, "until_ms": FOREVER_MS}
+    change_rows(connection, Topic.SCREENED, _UPDATE, values)
 
 
 def extend_request_expiry(connection: Connection, key: bytes, until_ms: int) -> None:

@@ -14,7 +14,7 @@ from typing import Final, Literal, NamedTuple
 
 from sqlalchemy import ColumnElement, Connection, bindparam, insert, select, update
 
-from tallystick.services.compliance.screening.hits import BlockedPayment, HitState, has_bank
+from tallystick.services.compliance.screening.hits import BlockedPayment, HitState
 from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
 from tallystick.services.sql.batches import batched
 from tallystick.services.sql.changes import Topic, announce, change_rows
@@ -84,6 +84,11 @@ def update_payment(connection: Connection, /, payment: StoppedPayment, **values:
 
 _SELECT: Final = select(*(STOPPED.c[name] for name in StoppedPayment._fields))
 _BY_IDS: Final = _SELECT.where(STOPPED.c.payment.in_(bindparam("ids"))).order_by(STOPPED.c.due_ms)
+_HIT_STATES: Final = (
+    select(HITS.c.id, HITS.c.state, HITS.c.bank)
+    .join(BLOCKED, BLOCKED.c.hit == HITS.c.id)
+    .where(BLOCKED.c.digest == bindparam("digest"))
+)
 
 
 def load_stopped_payments(
@@ -123,9 +128,8 @@ def load_payment_hit_states(
     connection: Connection, payment: StoppedPayment
 ) -> dict[bytes, HitState]:
     """Return the state of each hit on a payment, by the hit's id."""
-    query = select(HITS.c.id, HITS.c.state).join(BLOCKED, BLOCKED.c.hit == HITS.c.id)
-    query = query.where(BLOCKED.c.digest == payment.digest, has_bank(payment.bank))
-    return {row.id: row.state for row in connection.execute(query)}
+    rows = connection.execute(_HIT_STATES, {"digest": payment.digest})
+    return {row.id: row.state for row in rows if row.bank == payment.bank}
 
 
 def find_undecided_ids(connection: Connection, payer: bytes, ids: Collection[bytes]) -> set[bytes]:

@@ -132,6 +132,12 @@ class AmountBlocking:
         is_indexed = enforcement.placed_minor >= enforcement.payment.amount_minor
         return not (is_indexed and self._is_answered(enforcement.payment))
 
+    def _awaits_indexing(self, snapshot: ReadSnapshot, enforcement: Enforcement) -> bool:
+        """Return whether a block has settled, and the books do not show it yet."""
+        payment = enforcement.payment
+        is_recent = snapshot.as_of.time_ms < payment.sent_until_ms
+        return is_recent and self._is_answered(payment) and not enforcement.placed_minor
+
     def _plan_steps(self, snapshot: ReadSnapshot, bank: int) -> list[tuple[Enforcement, _Step]]:
         waits = snapshot.tables.waits.c
         is_pending = select(waits.digest).where(
@@ -148,6 +154,8 @@ class AmountBlocking:
             step = plan(snapshot, enforcement) if is_signed else _Step(rechecks=True)
             if step.needs_no_block and self._may_block_appear(snapshot, enforcement):
                 step = _Step(rechecks=True, is_manual=step.is_manual)
+            elif step.blocks and self._awaits_indexing(snapshot, enforcement):
+                step = _Step(rechecks=True)
             plans.append((enforcement, step))
         return plans
 

@@ -5,6 +5,7 @@ only when the payment has settled, because only then is there an amount to block
 the result from the request (`database.tables.screening.REQUESTS`).
 """
 
+import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import lru_cache
@@ -53,6 +54,12 @@ from tallystick.services.sql.changes import Topic, change_rows
 
 PAGE_SIZE: Final = 250
 """Number of messages that are screened in one step."""
+CREDITS_MAX: Final = 25
+"""Number of settled payments with a match in one step. On SQLite, their blocks and every other
+writer wait for its transaction.
+"""
+REST_S: Final = 0.1
+"""The pause after such a step. A waiting SQLite writer tries again at this interval."""
 
 _IS_INBOUND: Final = REQUESTS.c.commitment.is_not(None)
 _AWAITS_MONEY: Final = REQUESTS.c.is_clear.is_(False) & REQUESTS.c.position.is_(None)
@@ -63,6 +70,7 @@ _PAGE_KEYS: Final = select(REQUESTS.c.key).where(_HAS_BANK).limit(PAGE_SIZE)
 _UNSCREENED_KEYS: Final = _PAGE_KEYS.where(_IS_UNSCREENED)
 _HAS_KEY: Final = REQUESTS.c.key.in_(bindparam("keys", expanding=True))
 _LOCK_KEYS: Final = select(REQUESTS.c.key).where(_HAS_KEY).with_for_update()
+_KEEP: Final = update(REQUESTS).where(_HAS_KEY).values(until_ms=FOREVER_MS)
 # The gateway may have stored another message under the same key in the meantime.
 _STORE_RESULT: Final = update(REQUESTS).where(
     _HAS_KEY, REQUESTS.c.commitment.in_(bindparam("commitments", expanding=True))
@@ -112,9 +120,14 @@ class IncomingScreening:
         credits_by_key: dict[bytes, _Credit] = {}
         if matched := [request for request in requests if evidence[request.key].matches]:
             credits_by_key = await self._books.run_query(_find_credits, matched, self._clock_ms())
+        if is_burst := len(credits_by_key) == CREDITS_MAX:
+            postponed_keys = {request.key for request in matched} - credits_by_key.keys()
+            requests = [request for request in requests if request.key not in postponed_keys]
         write = self._books.database.write_durably if matched else self._books.database.write
         await write(self._store_results, lists.digest, requests, hit_ids, evidence, credits_by_key)
-        return len(requests) >= PAGE_SIZE
+        if is_burst:
+            await asyncio.sleep(REST_S)
+        return is_burst or len(requests) >= PAGE_SIZE
 
     def _read_page(
         self, snapshot: ReadSnapshot, bank: int
@@ -125,11 +138,8 @@ class IncomingScreening:
         connection, vault = snapshot.connection, self._screener.vault
         owner = {"banks": screening_requests.encode_banks(bank)}
         keys = set(connection.scalars(_UNSCREENED_KEYS, owner))
-        if paid_keys := connection.scalars(
-            _select_paid_keys(snapshot.tables.payments), owner
-        ).all():
-            matched = screening_requests.load_requests(connection, vault, paid_keys)
-            keys.update(_find_credits(snapshot, matched, 0))  # others can have the same commitment
+        paid_keys = _select_paid_keys(snapshot.tables.payments, snapshot.tables.accounts)
+        keys.update(connection.scalars(paid_keys, owner))
         if not (requests := screening_requests.load_requests(connection, vault, keys)):
             return [], set(), []
         hit_ids = _find_account_hit_ids(connection, requests)
@@ -166,12 +176,12 @@ class IncomingScreening:
             for request in requests
         }
         for key, credit in credits_by_key.items():
-            statement = update(REQUESTS).filter_by(key=key).values(bank=requests[0].bank)
-            statement = statement.values(position=credit.position, until_ms=FOREVER_MS)
-            if change_rows(connection, Topic.SCREENED, statement):  # unless it has been delivered
+            values = {"keys": [key], "bank": requests[0].bank, "position": credit.position}
+            if change_rows(connection, Topic.SCREENED, _KEEP, values):  # unless it is delivered
                 payer, _ = split_request_key(key)
-                credit_findings = [_add_credit(item, credit, payer) for item in findings[key]]
-                record_findings(connection, self._screener.vault, credit_findings, self._clock_ms())
+                credited = [_add_credit(item, credit, payer) for item in findings[key]]
+                if record_findings(connection, self._screener.vault, credited, self._clock_ms()):
+                    findings[key] = []  # a new hit is open, so no state needs to be read
         payment_ids = [split_request_key(request.key)[1] for request in requests]
         stopped = find_stopped_payments(connection, requests[0].bank, payment_ids)
         requests_by_result: dict[bool, list[ScreeningRequest]] = defaultdict(list)
@@ -211,10 +221,18 @@ async def screen_credited_accounts(screener: Screener, payments: Sequence[Observ
 
 
 @lru_cache(maxsize=2)
-def _select_paid_keys(payments: Table) -> Select[Any]:
-    is_settled = payments.c.status == int(Status.SETTLED)
-    has_settled = exists().where(payments.c.request == REQUESTS.c.commitment, is_settled)
-    return _PAGE_KEYS.where(_AWAITS_MONEY, has_settled)
+def _select_paid_keys(payments: Table, accounts: Table) -> Select[Any]:
+    """Select the requests that await a credit which `_find_credits` now finds."""
+    payer = select(accounts.c.account).where(accounts.c.number == payments.c.payer)
+    payee = select(accounts.c.account).where(accounts.c.number == payments.c.payee)
+    has_settled = exists().where(
+        payments.c.request == REQUESTS.c.commitment,
+        payments.c.status == int(Status.SETTLED),
+        payments.c.id == screening_requests.KEY_PAYMENT_ID,
+        payer.scalar_subquery() == screening_requests.KEY_PAYER,
+        payee.scalar_subquery() == REQUESTS.c.account,
+    )
+    return _PAGE_KEYS.where(_AWAITS_MONEY, has_settled).limit(CREDITS_MAX)
 
 
 def _find_account_hit_ids(
@@ -300,7 +318,7 @@ def _describe_payment(request: ScreeningRequest) -> PaymentToScreen:
 def _find_credits(
     snapshot: ReadSnapshot, requests: Sequence[ScreeningRequest], now_ms: int
 ) -> dict[bytes, _Credit]:
-    """Return the settled payment of each of these requests that has one, by the request's key."""
+    """Return the settled payments of up to `CREDITS_MAX` of these requests, by request key."""
     tables = snapshot.tables
     payments = tables.payments.c
     payers, payees = tables.accounts.alias("payers"), tables.accounts.alias("payees")
@@ -310,21 +328,27 @@ def _find_credits(
         .join(payees, payees.c.number == payments.payee)
         .join(tables.assets, tables.assets.c.number == payments.asset)
         .where(payments.status == int(Status.SETTLED))
+        .where(payments.request == bindparam("commitment"), payments.id == bindparam("payment"))
+        .where(payers.c.account == bindparam("sender"), payees.c.account == bindparam("account"))
         .order_by(payments.amount_minor.desc())
     )
     digests = DigestCache()
     credits_by_key = {}
     for request in requests:
         payer, payment_id = split_request_key(request.key)
-        row = snapshot.connection.execute(
-            query.where(payments.request == request.commitment, payments.id == payment_id).where(
-                payers.c.account == payer, payees.c.account == request.account
-            )
-        ).first()
+        parameters = {
+            "commitment": request.commitment,
+            "payment": payment_id,
+            "sender": payer,
+            "account": request.account,
+        }
+        row = snapshot.connection.execute(query, parameters).first()
         if row is not None:
             digest = digests.get_digest(snapshot.connection, decode_position(row.position))
             blocked = BlockedPayment(
                 digest, request.account, payment_id, row.code, row.amount_minor, now_ms
             )
             credits_by_key[request.key] = _Credit(row.position, blocked)
+            if len(credits_by_key) == CREDITS_MAX:
+                break
     return credits_by_key
