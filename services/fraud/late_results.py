@@ -156,7 +156,7 @@ class LateResults:
         rows = connection.execute(
             query.order_by(waits.position).limit(BATCH_SIZE - len(digests))
         ).all()
-        position = rows[-1].position if rows else min(self._position, recorded)
+        position = rows[-1].position if rows else min(snapshot.last_position, recorded)
         return _Batch(bank, digests + [row.digest for row in rows], position)
 
     def _select_unassessed(

@@ -14,6 +14,7 @@ from tallystick.services.compliance.screening.hits import ANY_ACCOUNT, Hit
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.personal_data.account_links import LinkedIds
 from tallystick.services.personal_data.holdings import HoldingGraph, read_customer_holdings
+from tallystick.services.personal_data.identifiers import ledger_account_identifier
 from tallystick.services.personal_data.person_keys import ID_BYTES, KEY_LIST
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched
@@ -65,6 +66,21 @@ def find_affected_freezes(
         for row in connection.execute(_HITS, {"keys": batch})
         if row.account == ANY_ACCOUNT and row.state != "cleared" and row.bank == bank
     }
+
+
+def read_freeze_links(
+    connection: Connection, vault: Vault, freezes: Collection[bytes]
+) -> set[object]:
+    """Return the ids and holdings around frozen people and ledger accounts. The freezes cover no
+    further account while these stay the same.
+    """
+    keys: list[bytes | str] = [
+        key if len(key) == ID_BYTES else ledger_account_identifier(key) for key in freezes
+    ]
+    ids = set(freezes).union(*vault.find_linked_ids(keys).values())
+    accounts = HoldingGraph(connection, ids, ids).by_account
+    spellings = vault.find_linked_ids([key for key in accounts if len(key) == ID_BYTES])
+    return set[object](ids).union(*accounts.values(), *spellings.values())
 
 
 def list_covered_ledger_accounts(

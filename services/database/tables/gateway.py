@@ -16,6 +16,7 @@ from sqlalchemy import (
     SmallInteger,
     String,
     Table,
+    Text,
     literal_column,
 )
 
@@ -151,8 +152,13 @@ ALLOWANCES: Final = Table(
     Column("account", LargeBinary, primary_key=True),
     Column("payments", Integer, nullable=False),
     Column("counted_ms", BigInteger, nullable=False),
+    Column("in_flight", Text),
 )
-"""How many more payments the instances may sign before one counts the held and queued again."""
+"""How many more payments the instances may sign before one counts the held and queued again.
+
+`in_flight` lists the messages that have taken a place and that no count has seen on the ledger.
+Each number is followed by a space.
+"""
 
 GATEWAY: Final = Table(
     "iso_gateway",

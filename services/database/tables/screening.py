@@ -5,7 +5,7 @@ Screened names, and the list entries that they match, are encrypted under their 
 
 from typing import Final
 
-from sqlalchemy import Boolean, Column, Index, LargeBinary, String, Table
+from sqlalchemy import Boolean, Column, Index, LargeBinary, String, Table, text
 
 from tallystick.services.database.tables.ledger import Number
 from tallystick.services.database.tables.user_data import STORE_METADATA
@@ -68,6 +68,14 @@ Index("screening_hits_account", HITS.c.bank, HITS.c.account)
 Index("screening_hits_state", HITS.c.state, HITS.c.is_dormant)
 Index("screening_hits_freeze", HITS.c.freeze_state)
 Index("screening_hits_closing", HITS.c.closing_due_ms)
+STOPS_ACCOUNT: Final = text("state || '' <> 'cleared' AND length(account) = 20")
+"""Selects the uncleared hits on ledger accounts, in a form that only this index can serve."""
+Index(
+    "screening_hits_uncleared",
+    HITS.c.account,
+    sqlite_where=STOPS_ACCOUNT,
+    postgresql_where=STOPS_ACCOUNT,
+)
 
 BLOCKED: Final = Table(
     "screening_blocked",

@@ -60,8 +60,9 @@ from tallystick.services.fraud.screening.pending_checks import (
     link_pending_hits,
 )
 from tallystick.services.fraud.screening.pending_sweep import (
-    RESCREENED_BATCHES_PER_SWEEP,
+    HitSearch,
     PendingSweep,
+    search_pending_hits,
 )
 from tallystick.services.fraud.screening.plain_freezes import submit_freezes
 from tallystick.services.fraud.screening.screener import Screener
@@ -115,11 +116,10 @@ class HitEnforcement:
         """The latest action that is known to be on the ledger, by payment digest."""
         self._lists: LoadedLists | None = None
         self._screened_position = -1
-        """The last pending payment that was screened against `_lists`."""
+        """The position up to which pending payments were screened against `_lists`."""
         self._unnamed: dict[bytes, bool] = {}
         """The payments that lack names, by digest, each with whether it is paused for that."""
-        self._full_batches = 0
-        """How many rounds in a row have rescreened a full batch."""
+        self._search: HitSearch | None = None
         self._sweep: PendingSweep | None = None
         self._has_work = False
 
@@ -143,7 +143,7 @@ class HitEnforcement:
         self._has_work = await self._books.run_query(_has_enforcement_work, horizon_ms)
         if not self._has_work:
             self._applied.clear()
-            self._sweep = None
+            self._sweep = self._search = None
             return False
         if (bank := await self._books.run_query(self._find_bank)) is None:
             return False
@@ -174,24 +174,24 @@ class HitEnforcement:
 
     async def _rescreen_payments(self, bank: int) -> bool:
         """Screen each pending payment once against the lists in force."""
-        full_batches, self._full_batches = self._full_batches, 0
         lists = self._screener.lists.get(bank)
         if lists is not self._lists:
-            self._lists = lists
+            self._lists, self._search = lists, None
             self._screened_position = -1
         if lists is None:
             return False
-        payments = await self._books.run_query(
-            list_pending_payments, bank, self._screened_position, BATCH_SIZE
-        )
-        if not payments:
-            return False
-        await self._check_payments(bank, payments)
-        await self._books.database.write(_keep_requests, payments)
-        self._screened_position = payments[-1].position
-        if len(payments) == BATCH_SIZE:
-            self._full_batches = full_batches + 1
-        return self._full_batches > 0
+        payments, position = await self._books.run_query(self._read_unscreened, bank)
+        if payments:
+            await self._check_payments(bank, payments)
+            await self._books.database.write(_keep_requests, payments)
+        self._screened_position = position
+        return len(payments) == BATCH_SIZE
+
+    def _read_unscreened(self, snapshot: ReadSnapshot, bank: int) -> tuple[list[BankPayment], int]:
+        """Return the next batch, and where to continue, which passes other banks' payments."""
+        payments = list_pending_payments(snapshot, bank, self._screened_position, BATCH_SIZE)
+        is_full = len(payments) == BATCH_SIZE
+        return payments, payments[-1].position if is_full else snapshot.last_position
 
     async def _check_payments(self, bank: int, payments: Sequence[BankPayment]) -> set[bytes]:
         """Screen pending payments, record their hits, and return the digests that may resume."""
@@ -240,10 +240,8 @@ class HitEnforcement:
     async def _enforce_payment_hits(self, bank: int) -> bool:
         """Act on the next page of pending payments. Return whether more work is waiting."""
         if self._sweep is None or not self._sweep.remaining:
-            if self._full_batches % RESCREENED_BATCHES_PER_SWEEP > 1:
-                return False
-            hits = await self._books.run_query(find_pending_hits, bank)
-            digests = dict.fromkeys([*hits, *self._unnamed])
+            self._search = await self._books.run_query(search_pending_hits, bank, self._search)
+            digests = dict.fromkeys([*self._search.digests, *self._unnamed])
             self._applied = {key: self._applied[key] for key in self._applied.keys() & digests}
             new_first = sorted(digests, key=lambda digest: digest in self._applied)
             self._sweep = PendingSweep(self._lists, self._screened_position, new_first)

@@ -1,16 +1,25 @@
 """Visits the pending payments that may need an action, one page at a time.
 
-An account can have 100,000 holds, so no round checks the hits and signatures of all of them.
+An account can have 100,000 holds, so no round checks the hits and signatures of all of them, and
+a sweep searches all of them only if a hit concerns a further account.
 """
 
+from collections.abc import Collection
 from dataclasses import dataclass
-from typing import Final
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
 
+from sqlalchemy import CompoundSelect, Table, select, union
+
+from tallystick.services.compliance.cases.pending_payments import find_pending_hits
+from tallystick.services.compliance.screening.hits import has_bank
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.screening import HITS, STOPPED, STOPS_ACCOUNT
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
 
 PAGE_SIZE: Final = 500
-RESCREENED_BATCHES_PER_SWEEP: Final = 10
-"""Starting a sweep scans every pending payment, so a long rescreening does that less often."""
+PATROL_SIZE: Final = 100
+"""How many pending payments each search also checks in turn, for hits that a restore has added."""
 
 
 @dataclass(slots=True)
@@ -32,3 +41,43 @@ class PendingSweep:
         del self.remaining[:PAGE_SIZE]
         self.unchecked_pages += 1
         return page
+
+
+class HitSearch(NamedTuple):
+    """The pending payments that had a hit at a ledger position."""
+
+    digests: Collection[bytes]
+    position: int
+    accounts: set[bytes]
+    """The accounts that an uncleared hit concerned."""
+    patrol_position: int = -1
+
+
+def search_pending_hits(snapshot: ReadSnapshot, bank: int, previous: HitSearch | None) -> HitSearch:
+    """Find the bank's pending payments with hits, among those that can have changed."""
+    connection, waits = snapshot.connection, snapshot.tables.waits.c
+    position = snapshot.last_position
+    accounts = set(connection.scalars(_select_accounts(snapshot.tables.controls.customers, bank)))
+    if previous is None or accounts - previous.accounts:
+        return HitSearch(list(find_pending_hits(snapshot, bank)), position, accounts)
+    pending = select(waits.digest, waits.position).filter_by(ended=None).order_by(waits.position)
+    patrol = pending.where(waits.position > previous.patrol_position).limit(PATROL_SIZE)
+    patrolled = connection.execute(patrol).all()
+    candidates = {*previous.digests, *(row.digest for row in patrolled)}
+    candidates.update(connection.scalars(pending.where(waits.position > previous.position)))
+    # A new hit or a decision makes a stopped payment due, and it stays due while it is pending.
+    is_pending = select(waits.digest).filter_by(digest=STOPPED.c.digest, ended=None).exists()
+    stopped = select(STOPPED.c.digest).where(STOPPED.c.due_ms >= 0, is_pending)
+    candidates.update(connection.scalars(stopped))
+    digests = list(find_pending_hits(snapshot, bank, candidates))
+    patrol_position = patrolled[-1].position if len(patrolled) == PATROL_SIZE else -1
+    return HitSearch(digests, position, accounts, patrol_position)
+
+
+@lru_cache(maxsize=16)
+def _select_accounts(links: Table, bank: int) -> CompoundSelect[Any]:
+    accounts = select(HITS.c.account).where(STOPS_ACCOUNT, has_bank(bank))
+    hit_link = links.alias("hit_link")
+    customers = select(hit_link.c.customer).where(hit_link.c.account.in_(accounts))
+    linked = select(links.c.account).filter_by(bank=bank).where(links.c.customer.in_(customers))
+    return union(accounts, linked)

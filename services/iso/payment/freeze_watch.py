@@ -7,13 +7,16 @@ from dataclasses import dataclass, field
 from typing import Final
 
 import structlog
+from sqlalchemy import func, select
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.services.compliance.cases import customer_freezes
 from tallystick.services.compliance.cases.freezes import read_credit_freezes
+from tallystick.services.compliance.screening.freeze_scope import read_freeze_links
 from tallystick.services.compliance.screening.hits import RESCREEN_MESSAGES
-from tallystick.services.database.tables.gateway import State
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.gateway import MESSAGES, State
 from tallystick.services.iso.messages.execution_dates import value_date
 from tallystick.services.iso.messages.message_ids import is_return_id
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
@@ -28,6 +31,12 @@ INTERVAL_S: Final = 0.25
 """Shortest interval between two reads of the freezes."""
 SWEEP_INTERVAL_S: Final = 5.0
 """Shortest interval between two searches for payments while the freezes stay the same."""
+REST_S_PER_MESSAGE: Final = 0.02
+"""How long each open message delays the next search after one that found nothing, unless a freeze
+widens. The customer check stops new payments, and no paused payment of a frozen customer resumes.
+"""
+
+_OPEN_COUNT: Final = select(func.count()).where(MESSAGES.c.due_ms >= 0)
 
 log = structlog.get_logger("iso")
 
@@ -42,6 +51,8 @@ class FreezeWatch:
     _freezes: set[bytes] = field(default_factory=set)
     _restricted: dict[bytes, int] = field(default_factory=dict)
     _due_s: float = 0.0
+    _links: set[object] = field(default_factory=set)
+    _rest_until_s: float = 0.0
 
     async def run(self) -> None:
         """Check after each change to the ledger or the hits, until cancelled."""
@@ -56,18 +67,17 @@ class FreezeWatch:
     async def _stop_payments(self) -> None:
         restrictions, books = self.restrictions, self.restrictions.books
         freezes = await books.run_query(customer_freezes.read_freezes, restrictions.bank)
-        is_due = not freezes <= self._freezes or time.monotonic() >= self._due_s
+        if not freezes <= self._freezes:
+            self._due_s = self._rest_until_s = 0.0
         restricted = await books.run_query(read_credit_freezes, restrictions.bank)
         if restricted.items() - self._restricted.items():  # messages may have been clear before
             rescreen = RESCREEN_MESSAGES.filter_by(bank=restrictions.bank)
             await books.database.write_durably(change_rows, Topic.SCREENED, rescreen)
         self._freezes, self._restricted = freezes, restricted
-        if not (freezes and is_due):
+        if not freezes or time.monotonic() < self._due_s:
             return
         self._due_s = time.monotonic() + SWEEP_INTERVAL_S
-        frozen, _ = await books.run_query(
-            customer_freezes.find_unstopped_payments, restrictions.vault, restrictions.bank, freezes
-        )
+        frozen = await books.run_query(self._search_payments)
         verdicts = await restrictions.confirm_freezes(frozen)
         if not (refusals := {id_: item for id_, item in verdicts.items() if item.is_final}):
             return
@@ -87,3 +97,20 @@ class FreezeWatch:
             await asyncio.gather(*map(self.refusals.cancel, batch))
         numbers = [row.number for row in rows.values() if row.state is not State.CHECKED]
         await books.database.write(message_store.reschedule, numbers, self.now_ms())
+
+    def _search_payments(self, snapshot: ReadSnapshot) -> dict[bytes, set[bytes]]:
+        """Return the frozen payments that can still settle, with their freezes."""
+        vault, bank = self.restrictions.vault, self.restrictions.bank
+        rest_s = REST_S_PER_MESSAGE * snapshot.connection.scalars(_OPEN_COUNT).one()
+        if rest_s > SWEEP_INTERVAL_S:
+            links = read_freeze_links(snapshot.connection, vault, self._freezes)
+            if links == self._links and time.monotonic() < self._rest_until_s:
+                return {}
+            self._links = links
+        self._rest_until_s = 0.0
+        frozen, has_unknown = customer_freezes.find_unstopped_payments(
+            snapshot, vault, bank, self._freezes
+        )
+        if not (frozen or has_unknown):
+            self._rest_until_s = time.monotonic() + rest_s
+        return frozen

@@ -19,7 +19,7 @@ from tallystick.services.database.queries.reserved_funds import held_for_review_
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES
 from tallystick.services.database.tables.ledger import id_suffix
-from tallystick.services.iso.payment.waiting_room import count_holds, find_ordered_ids
+from tallystick.services.iso.payment.waiting_room import HoldCounter, find_ordered_ids
 
 POLLED_HOLDS_MAX: Final = 1_000
 """The number of holds up to which no lookup is deferred."""
@@ -55,10 +55,11 @@ class HeldRechecks:
 
     async def run(self) -> None:
         """Work until cancelled."""
+        counter = HoldCounter(self.account)
         while True:
             await asyncio.sleep(COUNT_INTERVAL_S)
             with suppress(OperationalError, Refused):  # the worker's own polling takes over
-                while await self.books.run_query(count_holds, self.account) > POLLED_HOLDS_MAX:
+                while await self.books.run_query(counter.count_holds) > POLLED_HOLDS_MAX:
                     for _ in range(COUNT_INTERVAL_S):
                         await self.defer_lookups()
                         await asyncio.sleep(1)

@@ -2,19 +2,20 @@
 
 Places are taken in the transaction that stores the signed payments, under a row lock that all
 instances share. That row has the number of payments that are certain to fit, so most batches cost
-one statement, and only the others count the `WaitingRoom` again. Instant payments never wait on the
-ledger, and need no place.
+one statement, and only the others count the `WaitingRoom` again. The row also lists the payments in
+flight, so that a count visits no held one. Instant payments never wait on the ledger, and need no
+place.
 """
 
 import asyncio
 import math
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 import structlog
-from sqlalchemy import Connection, bindparam, text, update
+from sqlalchemy import Connection, bindparam, select, text, update
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.transactions import Priority
@@ -26,16 +27,16 @@ from tallystick.services.iso.messages.queue_terms import get_priority
 from tallystick.services.iso.payment.amounts import get_currency
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.services.iso.payment.waiting_room import (
+    HoldCounter,
     WaitingRoom,
-    count_in_flight,
+    find_in_flight,
     read_waiting_room,
 )
+from tallystick.services.iso.store.message_numbers import list_row_numbers
 from tallystick.services.sql.connections import require_primary
 
 RECOUNT_MS: Final = 5_000
 """The lifetime of a count. The bank's staff can take places too."""
-RECOUNT_MS_PER_HOLD: Final = 1
-"""Extends that lifetime, because a count visits every hold."""
 POLL_S: Final = 0.25
 WAIT_MS_MAX: Final = 10_000
 """The age up to which a batch waits for payments in flight to free their places."""
@@ -50,12 +51,13 @@ _TAKE: Final = (
     .where(ALLOWANCES.c.account == bindparam("payer"), ALLOWANCES.c.payments >= bindparam("count"))
     .where(ALLOWANCES.c.counted_ms.between(bindparam("earliest_ms"), bindparam("latest_ms")))
     .values(payments=ALLOWANCES.c.payments - bindparam("count"))
+    .values(in_flight=ALLOWANCES.c.in_flight + bindparam("numbers"))
 )
-_SET: Final = text(
-    "INSERT INTO iso_allowances (account, payments, counted_ms) VALUES (:payer, :count, :now_ms) "
-    "ON CONFLICT (account) DO UPDATE "
-    "SET payments = excluded.payments, counted_ms = excluded.counted_ms"
+_LOCK: Final = text(
+    "INSERT INTO iso_allowances (account, payments, counted_ms) VALUES (:payer, 0, 0) "
+    "ON CONFLICT (account) DO UPDATE SET payments = 0"
 )
+_SET: Final = update(ALLOWANCES).where(ALLOWANCES.c.account == bindparam("payer"))
 
 log = structlog.get_logger("iso")
 
@@ -68,10 +70,13 @@ class WaitingCapacity:
     bank: int
     account: bytes
     now_ms: Callable[[], int]
-    _holds: int = 0
+    _holds: HoldCounter = field(init=False)
     _full_until_s: float = -math.inf
     _refused_until_s: dict[str, float] = field(default_factory=dict)
     """Until when the hub must keep its new ordinary payments, by asset."""
+
+    def __post_init__(self) -> None:
+        self._holds = HoldCounter(self.account)
 
     def is_full(self) -> bool:
         """Return whether held or queued payments have recently left no place for a payment."""
@@ -90,7 +95,7 @@ class WaitingCapacity:
         payments = [payment for group in groups for payment in group]
         if not (self.is_full() and payments):
             return set()
-        room = await self.books.run_query(read_waiting_room, self.bank, self.account)
+        room = await self.books.run_query(read_waiting_room, self.bank, self.account, self._holds)
         postponed = self._record_shortage(room, payments)
         for group in groups:
             group[:] = [payment for payment in group if payment.row.number not in postponed]
@@ -98,18 +103,19 @@ class WaitingCapacity:
 
     def take_places(self, connection: Connection, payments: Sequence[RoutedPayment]) -> set[int]:
         """Return the payments that do not fit. The transaction must store the others as signed."""
-        if not (count := sum(map(_needs_place, payments))):
+        if not (numbers := {payment.row.number for payment in filter(_needs_place, payments)}):
             return set()
         now_ms, payer = self.now_ms(), {"payer": self.account}
-        lifetime_ms = RECOUNT_MS + RECOUNT_MS_PER_HOLD * self._holds
-        period = {"earliest_ms": now_ms - lifetime_ms, "latest_ms": now_ms + RECOUNT_MS}
-        if connection.execute(_TAKE, {**payer, **period, "count": count}).rowcount:
+        period = {"earliest_ms": now_ms - RECOUNT_MS, "latest_ms": now_ms + RECOUNT_MS}
+        places = {"count": len(numbers), "numbers": _join_numbers(list_row_numbers(numbers))}
+        if connection.execute(_TAKE, {**payer, **period, **places}).rowcount:
             return set()
-        connection.execute(_SET, {**payer, "now_ms": now_ms, "count": 0})  # takes the lock
-        room = self._count_places(self.books.open_snapshot(connection))
-        self._holds = room.holds
+        connection.execute(_LOCK, payer)
+        room, in_flight = self._count_places(self.books.open_snapshot(connection))
         excess = _find_excess(room, payments)
-        connection.execute(_SET, {**payer, "now_ms": now_ms, "count": room.allowance})
+        in_flight += list_row_numbers(numbers - excess)
+        values = {"payments": room.allowance, "in_flight": _join_numbers(in_flight)}
+        connection.execute(_SET, {**payer, **values, "counted_ms": now_ms})
         return excess
 
     async def wait_for_places(self, payments: Sequence[RoutedPayment], started_ms: int) -> bool:
@@ -117,7 +123,7 @@ class WaitingCapacity:
         while True:
             await asyncio.sleep(POLL_S)
             with require_primary():
-                room = await self.books.run_query(self._count_places)
+                room, _ = await self.books.run_query(self._count_places)
             is_in_time = self.now_ms() - started_ms < WAIT_MS_MAX
             if any(map(room.admit, payments)):
                 return is_in_time
@@ -125,12 +131,15 @@ class WaitingCapacity:
             if len(self._record_shortage(room, payments)) == len(payments) or not is_in_time:
                 return False
 
-    def _count_places(self, snapshot: ReadSnapshot) -> WaitingRoom:
-        # In this order, a payment that the books index meanwhile counts twice instead of never.
-        in_flight = count_in_flight(snapshot, self.account)
-        room = read_waiting_room(snapshot, self.bank, self.account)
-        room.in_flight = in_flight
-        return room
+    def _count_places(self, snapshot: ReadSnapshot) -> tuple[WaitingRoom, list[int]]:
+        """Return the free places, and the row numbers of the payments in flight."""
+        query = select(ALLOWANCES.c.in_flight).filter_by(account=self.account)
+        listed = snapshot.connection.scalar(query)
+        numbers = None if listed is None else set(map(int, listed.split()))
+        in_flight = find_in_flight(snapshot, self.account, numbers)
+        room = read_waiting_room(snapshot, self.bank, self.account, self._holds)
+        room.in_flight = len(in_flight)
+        return room, in_flight
 
     def _record_shortage(self, room: WaitingRoom, payments: Sequence[RoutedPayment]) -> set[int]:
         """Return the payments that do not fit, and remember if waiting payments are the cause."""
@@ -148,6 +157,10 @@ class WaitingCapacity:
                 if payment.row.number in excess and not (queue and queue.earliest_ms):
                     self._refused_until_s[payment.amount.currency] = self._full_until_s
         return excess
+
+
+def _join_numbers(numbers: Iterable[int]) -> str:
+    return "".join(f"{number} " for number in numbers)
 
 
 def _needs_place(payment: RoutedPayment) -> bool:

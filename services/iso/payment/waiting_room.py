@@ -7,7 +7,7 @@ queued, so it counts against every cap. `waiting_capacity` postpones the payment
 from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from sqlalchemy import ColumnElement, func, select
 
@@ -17,7 +17,6 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Priority
 from tallystick.services.database.queries.account_history import read_balances
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
-from tallystick.services.database.queries.index_ranges import bank_condition
 from tallystick.services.database.queries.protocol_upgrades import read_level
 from tallystick.services.database.queries.reserved_funds import reserves_funds_condition
 from tallystick.services.database.queries.restriction_lookup import sum_restrictions
@@ -42,7 +41,6 @@ class WaitingRoom:
     balances_minor: Counter[str] = field(default_factory=Counter)
     """The account's unblocked funds by asset. They are read only near a cap."""
     in_flight: int = 0
-    holds: int = 0
 
     @property
     def allowance(self) -> int:
@@ -72,22 +70,60 @@ class WaitingRoom:
         return min(bounds.QUEUE_PAYMENTS_MAX - length, bounds.BANK_QUEUED_MAX - self.queued.total())
 
 
-def read_waiting_room(snapshot: ReadSnapshot, bank: int, account: bytes) -> WaitingRoom:
+class _HoldCount(NamedTuple):
+    history: object
+    """Identifies the tables and their gaps. Another history dates the payments differently."""
+    position: int
+    holds: int
+
+
+@dataclass(slots=True)
+class HoldCounter:
+    """Counts an account's pending payments that have reserved funds. After the first time, it
+    reads only those that have begun or ended since.
+    """
+
+    account: bytes
+    _latest: _HoldCount | None = None
+
+    def count_holds(self, snapshot: ReadSnapshot) -> int:
+        """Return the number at the snapshot's height, even if its connection sees later blocks."""
+        waits, latest, last = snapshot.tables.waits.c, self._latest, snapshot.last_position
+        payer = select(snapshot.tables.accounts.c.number).filter_by(account=self.account)
+        holds = select(func.count()).where(
+            waits.payer == payer.scalar_subquery(),
+            waits.leg == 0,
+            reserves_funds_condition(snapshot),
+        )
+
+        def count(condition: ColumnElement[bool]) -> ColumnElement[int]:
+            return holds.where(condition).scalar_subquery()
+
+        history = snapshot.tables.generation, tuple(snapshot.gaps)
+        if latest is not None and latest.history == history and latest.position <= last:
+            period = latest.position + 1, last
+            change = count(waits.position.between(*period)) - count(waits.ended.between(*period))
+            total = change + latest.holds
+        else:
+            later_change = count(waits.position > last) - count(waits.ended > last)
+            total = count(waits.ended.is_(None)) - later_change
+        hold_count: int = snapshot.connection.scalars(select(total)).one()
+        self._latest = _HoldCount(history, last, hold_count)
+        return hold_count
+
+
+def read_waiting_room(
+    snapshot: ReadSnapshot, bank: int, account: bytes, counter: HoldCounter | None = None
+) -> WaitingRoom:
     """Return the places that the books show as free, without the payments in flight."""
-    connection, waits, assets = snapshot.connection, snapshot.tables.waits.c, snapshot.tables.assets
+    connection, queued = snapshot.connection, snapshot.tables.queues.queued.c
     holds_max = bounds.WAITING_MAX
     if is_pooled := account in list_pooled_accounts(snapshot, bank):
         holds_max = get_pooled_holds_max(read_level(snapshot))
-    is_held = reserves_funds_condition(snapshot)
-    holds = count_holds(snapshot, account)
-    room = WaitingRoom(holds_max - holds, holds=holds)
+    room = WaitingRoom(holds_max - (counter or HoldCounter(account)).count_holds(snapshot))
     if is_pooled:  # Other accounts cannot queue.
-        queues = (
-            select(assets.c.code, func.count())
-            .join_from(snapshot.tables.waits, assets, assets.c.number == waits.asset)
-            .where(waits.ended.is_(None), ~is_held, bank_condition(snapshot, waits.payer, bank))
-        )
-        for asset, length in connection.execute(queues.group_by(assets.c.code)):
+        queues = select(queued.asset, func.count()).where(queued.bank == bank)
+        for asset, length in connection.execute(queues.group_by(queued.asset)):
             room.queued[asset] = length
     if room.queued and room.allowance < RESERVE:
         for balance in read_balances(snapshot, Viewer("gateway", participant=bank), account):
@@ -97,27 +133,26 @@ def read_waiting_room(snapshot: ReadSnapshot, bank: int, account: bytes) -> Wait
     return room
 
 
-def count_in_flight(snapshot: ReadSnapshot, account: bytes) -> int:
-    """Count all instances' signed payments that the books show neither as waiting nor as ended.
+def find_in_flight(
+    snapshot: ReadSnapshot, account: bytes, numbers: Collection[int] | None
+) -> list[int]:
+    """Return the row numbers of the signed payments that are not ordered at the snapshot's height.
 
-    A failed payment stays unanswered while its rejection is withheld, but needs no place.
+    Without `numbers`, it checks every open message. A failed payment stays unanswered while its
+    rejection is withheld, but needs no place.
     """
-    waits, payments = snapshot.tables.waits, snapshot.tables.payments
-    signed = select(MESSAGES.c.key).where(MESSAGES.c.due_ms >= 0, MESSAGES.c.state == State.SIGNED)
-    waiting = (
-        select(payments.c.id)
-        .join_from(waits, payments, payments.c.position == waits.c.position)
-        .where(_pending_condition(snapshot, account))
-    )
-    ids = snapshot.connection.scalars(signed.except_(waiting)).all()
-    has_used_id = payments.c.reason != RejectReason.WRONG_KEYS.number
-    return len(ids) - len(find_ordered_ids(snapshot, account, ids, has_used_id))
-
-
-def count_holds(snapshot: ReadSnapshot, account: bytes) -> int:
-    """Count the account's pending payments that have reserved funds."""
-    is_held = _pending_condition(snapshot, account), reserves_funds_condition(snapshot)
-    return snapshot.connection.scalars(select(func.count()).where(*is_held)).one()
+    signed = select(MESSAGES.c.key, MESSAGES.c.number).where(MESSAGES.c.state == State.SIGNED)
+    if numbers is None:
+        queries = [signed.where(MESSAGES.c.due_ms >= 0)]
+    else:
+        signed = signed.where(MESSAGES.c.due_ms + 0 >= 0)  # without visiting every open message
+        queries = [signed.where(MESSAGES.c.number.in_(batch)) for batch in batched(numbers)]
+    by_id = {row.key: row.number for query in queries for row in snapshot.connection.execute(query)}
+    payments = snapshot.tables.payments.c
+    has_used_id = payments.reason != RejectReason.WRONG_KEYS.number
+    is_included = payments.position + 0 <= snapshot.last_position  # `+ 0` avoids the primary key
+    ordered_ids = find_ordered_ids(snapshot, account, by_id, has_used_id & is_included)
+    return [number for id_, number in by_id.items() if id_ not in ordered_ids]
 
 
 def find_ordered_ids(
@@ -132,9 +167,3 @@ def find_ordered_ids(
         for batch in batched(map(id_suffix, ids))
         for id_ in snapshot.connection.scalars(query.where(payments.id_end.in_(batch)))
     }.intersection(ids)
-
-
-def _pending_condition(snapshot: ReadSnapshot, account: bytes) -> ColumnElement[bool]:
-    waits = snapshot.tables.waits.c
-    payer = select(snapshot.tables.accounts.c.number).filter_by(account=account).scalar_subquery()
-    return (waits.payer == payer) & waits.ended.is_(None) & (waits.leg == 0)

@@ -174,7 +174,7 @@ def _write_blocks(connection: Connection, cache: WriterCache, blocks: Sequence[B
     insert_structs(connection, tables.payments, batch.payments)
     insert_structs(connection, tables.entries, batch.entries)
     write_pending_rows(connection, tables, batch.pending)
-    write_controls(connection, tables, batch.controls)
+    write_controls(connection, cache, batch.controls)
     write_control_warnings(connection, tables, batch.authority_events)
     insert_rows(connection, tables.controls.attestations, batch.attestations)
     write_calendars(connection, tables.queues, batch.calendars)

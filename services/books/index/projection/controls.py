@@ -5,9 +5,7 @@ announces the restriction that a screening hit creates. It is derived from the p
 or from its pause, with the ledger's own functions.
 """
 
-from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import msgspec
@@ -48,6 +46,11 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.codec import kind_number
 from tallystick.network.wire.transactions.controls import NOT_ASSESSED
+from tallystick.services.books.index.projection.writer_cache import (
+    TOTALS_MAX,
+    RestrictionTotals,
+    WriterCache,
+)
 from tallystick.services.database.blocks.decoded_transactions import RawFinding
 from tallystick.services.database.cursor import INDEX_BITS
 from tallystick.services.database.queries.restriction_lookup import (
@@ -78,19 +81,6 @@ class ControlEvent(NamedTuple):
     hits: tuple[ScreeningHit, ...] = ()
     paused_digest: bytes = b""
     """The digest of a paused payment that has returned its reserved funds."""
-
-
-@dataclass(slots=True)
-class _Totals:
-    """The number of its bank's restrictions on an account, and all its blocked amounts by asset."""
-
-    count: int = 0
-    blocked_minor: Counter[str] = field(default_factory=Counter)
-
-    def add(self, restriction: Restriction | None, sign: int) -> None:
-        if restriction is not None and restriction.flags:
-            self.count += 0 if restriction.by_authority else sign
-            self.blocked_minor[restriction.asset] += sign * restriction.amount_minor
 
 
 def find_screening_sources(findings: Iterable[RawFinding], action: int = REJECT) -> frozenset[int]:
@@ -124,9 +114,13 @@ def build_attestation_rows(table: Table, position: int, attest: Attest) -> list[
     ]
 
 
-def write_controls(connection: Connection, tables: Tables, events: Sequence[ControlEvent]) -> None:
+def write_controls(
+    connection: Connection, cache: WriterCache, events: Sequence[ControlEvent]
+) -> None:
     """Apply the events of one batch. Its accounts and tier changes must already be written."""
-    totals: dict[bytes, _Totals] = {}
+    tables, totals = cache.tables, cache.restriction_totals
+    if len(totals) > TOTALS_MAX:
+        totals.clear()
     for position, transaction, hits, paused_digest in events:
         writer = _ControlWriter(connection, tables, position, transaction.account, totals)
         if isinstance(transaction, ChangePolicy):
@@ -160,7 +154,7 @@ class _ControlWriter:
         tables: Tables,
         position: int,
         sender: bytes,
-        totals: dict[bytes, _Totals],
+        totals: dict[bytes, RestrictionTotals],
     ) -> None:
         self._connection = connection
         self._tables = tables
@@ -168,7 +162,6 @@ class _ControlWriter:
         self._sender = sender
         self._controls = tables.controls
         self._totals = totals
-        """The totals that this batch has read so far, by account."""
 
     def apply_policy_change(self, change: ChangePolicy) -> None:
         """Write a new version of each changed limit set, and a bank's role assignments."""
@@ -355,10 +348,10 @@ class _ControlWriter:
         query = select(accounts.participant).where(accounts.account == account)
         return int(self._connection.execute(query).scalar_one())
 
-    def _read_totals(self) -> _Totals:
-        """Return the sender's totals, which are read once per batch."""
+    def _read_totals(self) -> RestrictionTotals:
+        """Return the sender's totals, which are read once and then follow each change."""
         if self._sender not in self._totals:
-            totals = self._totals[self._sender] = _Totals()
+            totals = self._totals[self._sender] = RestrictionTotals()
             for group in sum_restrictions(self._connection, self._tables, self._sender):
                 totals.count += 0 if group.by_authority else group.entries
                 totals.blocked_minor[group.asset] += group.amount_minor

@@ -3,12 +3,14 @@
 It avoids most reads between blocks. Its size is limited, and evicted values are read again.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from sqlalchemy import Connection, Integer, column, func, select, values
 
+from tallystick.network.proofs.control_records import Restriction
 from tallystick.services.books.index.projection.bank_holdings import read_latest_holdings
 from tallystick.services.database.shard import Shard, load_shard
 from tallystick.services.database.tables.ledger import Tables
@@ -16,12 +18,27 @@ from tallystick.services.sql.batches import batched
 
 CACHED_MAX: Final = 100_000
 """Maximum number of cached accounts (19 MB) and of cached latest entries (31 MB)."""
+TOTALS_MAX: Final = 1_000
+"""Maximum number of accounts whose `RestrictionTotals` are cached when a batch begins."""
 
 
 RunningTotals = tuple[int, int, int]
 """Running totals of an account in one asset: (entry count, balance, cumulative outflow)."""
 
 ZERO_TOTALS: Final[RunningTotals] = (0, 0, 0)
+
+
+@dataclass(slots=True)
+class RestrictionTotals:
+    """The number of its bank's restrictions on an account, and all its blocked amounts by asset."""
+
+    count: int = 0
+    blocked_minor: Counter[str] = field(default_factory=Counter)
+
+    def add(self, restriction: Restriction | None, sign: int) -> None:
+        if restriction is not None and restriction.flags:
+            self.count += 0 if restriction.by_authority else sign
+            self.blocked_minor[restriction.asset] += sign * restriction.amount_minor
 
 
 @dataclass(slots=True)
@@ -50,6 +67,8 @@ class WriterCache:
     """Maps (bank, asset) to the last 15-minute interval in which its total changed, and that
     total.
     """
+    restriction_totals: dict[bytes, RestrictionTotals] = field(default_factory=dict)
+    """Has the accounts on which the ledger has blocked a payment's amount."""
 
     def initialize(self, connection: Connection) -> None:
         """Initialize the cache with the data that is never loaded on demand: id counters, account

@@ -5,14 +5,14 @@ from collections import Counter
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from sqlalchemy import insert, select
+from sqlalchemy import Connection, insert, select
 
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank import checks
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions import Priority
-from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES
+from tallystick.services.database.tables.gateway import ALLOWANCES, ANSWERS, MESSAGES
 from tallystick.services.iso.messages.queue_terms import QueueTerms
 from tallystick.services.iso.payment import held_rechecks, waiting_capacity, waiting_room
 from tallystick.services.iso.payment.payment_signer import SigningTerms
@@ -20,6 +20,7 @@ from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.services.iso.payment.waiting_capacity import WaitingCapacity
 from tallystick.services.iso.payment.waiting_room import WaitingRoom
 from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.message_numbers import list_row_numbers
 from tallystick.services.iso.worker import CLAIM_MS
 from tests.books.hub_customers import ERIKA, make_order, open_hub_bank
 from tests.books.ledgers import ALDER
@@ -126,17 +127,20 @@ async def bank(database, tmp_path):
 
 
 async def test_payment_with_a_withheld_rejection_takes_no_place(bank):
-    assert await bank.books.run_query(waiting_room.count_in_flight, bank.settlement.account) == 1
+    numbers = list_row_numbers(bank.numbers)
+    for listed in None, numbers:
+        query = waiting_room.find_in_flight, bank.settlement.account, listed
+        assert await bank.books.run_query(*query) == numbers[2:]
 
 
-async def test_count_lasts_longer_the_more_holds_it_has_visited(bank, monkeypatch):
-    read_room = Mock(side_effect=lambda *_: WaitingRoom(80_000, holds=20_000))
-    monkeypatch.setattr(waiting_capacity, "read_waiting_room", read_room)
-    clock = Mock(side_effect=[0, 25_000, 25_001])
+async def test_count_expires_and_keeps_only_the_payments_in_flight(bank):
+    clock = Mock(side_effect=[0, waiting_capacity.RECOUNT_MS, waiting_capacity.RECOUNT_MS + 1])
     capacity = WaitingCapacity(bank.books, ALDER, bank.settlement.account, clock)
-    for reads in (1, 1, 2):
-        await bank.database.write(capacity.take_places, [route(make_order(ERIKA, 1))])
-        assert read_room.call_count == reads
+    held = route(make_order(ERIKA, 1), Mock(number=bank.numbers[0]))
+    for listed_count in (2, 3, 2):
+        await bank.database.write(capacity.take_places, [held])
+        listed = await bank.database.read(Connection.scalar, select(ALLOWANCES.c.in_flight))
+        assert len(listed.split()) == listed_count
 
 
 async def test_lookup_of_a_hold_is_deferred_until_its_turn_while_books_are_current(
@@ -178,7 +182,7 @@ async def test_lookups_are_deferred_each_second_while_holds_are_many_and_after_a
     with pytest.raises(asyncio.CancelledError):
         await held_rechecks.HeldRechecks(books, b"account", Mock()).run()
     assert times_s == list(range(3 * interval_s, 5 * interval_s))
-    books.run_query.assert_awaited_with(waiting_room.count_holds, b"account")
+    assert books.run_query.await_args.args[0].__self__ == waiting_room.HoldCounter(b"account")
 
 
 @pytest.mark.parametrize(

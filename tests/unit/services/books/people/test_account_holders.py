@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 import pytest
 from msgspec import structs
-from sqlalchemy import delete, update
+from sqlalchemy import delete, select, update
 
 from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.cli.personal_data import commands
@@ -46,6 +46,7 @@ from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
 from tallystick.services.iso.interbank.envelope import Notice
 from tallystick.services.iso.messages.customer_limits import CustomerLimit
+from tallystick.services.iso.payment import freeze_watch
 from tallystick.services.iso.payment.customer_check import CustomerCheck
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
@@ -221,6 +222,28 @@ def test_import_reads_only_the_freezes_that_it_could_widen(staff, bank):
     staff.import_rows(holder("Ulf", frozen), holder("Ute", other))
     customers = (customer_identifier(ALDER, number) for number in ("K-Ulf", "K-Ute"))
     assert list(map(count_freezes, customers)) == [1, 0]
+
+
+def test_crowded_gateway_searches_its_payments_again_when_a_freeze_widens(staff, bank, monkeypatch):
+    def count_searches() -> int:
+        staff.run(watch._stop_payments())
+        return search.call_count
+
+    search = Mock(return_value=({}, False))
+    monkeypatch.setattr(freeze_watch.customer_freezes, "find_unstopped_payments", search)
+    monkeypatch.setattr(freeze_watch, "SWEEP_INTERVAL_S", 0)
+    monkeypatch.setattr(freeze_watch, "_OPEN_COUNT", select(100_000))
+    restrictions = CustomerRestrictions(None, bank.books, bank.vault, ALDER)
+    watch = freeze_watch.FreezeWatch(restrictions, None, int)
+    frozen, second, other = new_ibans(3)
+    staff.import_rows(holder("Wim", frozen))
+    staff.freeze(frozen)
+    search.reset_mock()
+    assert count_searches() == 1
+    staff.import_rows(holder("Wyn", other))
+    assert count_searches() == 1
+    staff.import_rows(holder("Wim", second))
+    assert [count_searches(), count_searches()] == [2, 2]
 
 
 def test_freeze_reaches_ledger_accounts_but_never_the_pooled_one(staff, bank):
