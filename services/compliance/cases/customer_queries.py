@@ -47,7 +47,7 @@ from tallystick.services.database.queries.name_lookup import parties_by_number
 from tallystick.services.database.queries.payee_names import attach_payee_names
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.store.customer_payments import (
-    decrypt_customer_name,
+    decrypt_customer_names,
     load_customer_payments,
 )
 from tallystick.services.database.tables.alerts import ALERTS
@@ -191,8 +191,10 @@ def _iter_recent(snapshot: ReadSnapshot, officer: Officer) -> Iterator[tuple[byt
     ]
     messages = load_customer_payments(snapshot.connection, {row.id for row in rows}).values()
     newest = sorted(messages, key=lambda message: -message.time_ms)
-    for person, message in {message.person: message for message in newest}.items():
-        if person and (name := decrypt_customer_name(vault, message)):
+    by_person = {message.person: message for message in newest}
+    names = decrypt_customer_names(vault, list(by_person.values()))
+    for person, name in zip(by_person, names, strict=True):
+        if person and name:
             yield person, " ".join(name)
     parties = parties_by_number(snapshot, {number for row in rows for number in row[1:3]})
     own = {number: party for number, party in parties.items() if party.participant == officer.bank}

@@ -130,10 +130,24 @@ def encrypt_customer_names(
 
 def decrypt_customer_name(vault: Vault, payment: CustomerPayment) -> CustomerName | None:
     """Return a payment's customer, or None if it has none or they have been erased."""
-    if payment.person is None or payment.sealed is None:
-        return None
-    content = vault.open([payment.person], payment.sealed, _associated_data(payment.id))
-    return None if content is None else msgspec.msgpack.decode(content, type=CustomerName)
+    return decrypt_customer_names(vault, [payment])[0]
+
+
+def decrypt_customer_names(
+    vault: Vault, payments: Sequence[CustomerPayment]
+) -> list[CustomerName | None]:
+    """Do `decrypt_customer_name` for many payments, reading all of their keys together."""
+    records = {
+        index: ([payment.person], payment.sealed, _associated_data(payment.id))
+        for index, payment in enumerate(payments)
+        if payment.person is not None and payment.sealed is not None
+    }
+    names = {
+        index: msgspec.msgpack.decode(content, type=CustomerName)
+        for index, content in zip(records, vault.decrypt_many(records.values()), strict=True)
+        if content is not None
+    }
+    return [names.get(index) for index in range(len(payments))]
 
 
 def _associated_data(payment_id: bytes) -> str:

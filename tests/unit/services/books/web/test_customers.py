@@ -85,6 +85,19 @@ def test_customer_is_found_by_name_iban_or_any_linked_account(bank):
         assert "No customers were found" in officer.open(f"/customers?q={text}").text
 
 
+def test_search_decrypts_the_recent_customers_together(bank, monkeypatch):
+    decrypt, batch_sizes = bank.vault.decrypt_many, []
+
+    def count_names(records):
+        records = list(records)
+        batch_sizes.append(sum(purpose.startswith("customer payment") for *_, purpose in records))
+        return decrypt(records)
+
+    monkeypatch.setattr(bank.vault, "decrypt_many", count_names)
+    assert "No customers were found" in sign_in(bank).open("/customers?q=Nobody").text
+    assert max(batch_sizes) == sum(batch_sizes) > 1
+
+
 def test_customer_page_has_only_their_payments_limits_hits_and_cases(bank):
     officer = sign_in(bank)
     pages = [officer.open(find_page(bank, name)) for name, _ in (ERIKA, MAX, NORA)]
