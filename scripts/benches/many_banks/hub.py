@@ -37,7 +37,7 @@ async def open_pool(gateways: Sequence[GatewayAddress], size: int) -> AsyncItera
                 HttpConnection, "127.0.0.1", gateway.port, ssl=context
             )
             stack.callback(transport.abort)
-            # A gateway soon closes a connection that has not been authenticated.
+            # At its limit, a gateway closes the unauthenticated connections first.
             await connection.send(gateway.build_request("GET /v1/iso20022/none"))
             pool.put_nowait((gateway, connection))
         yield pool

@@ -5,9 +5,12 @@ including those of a worker that is still loading, is late or has died.
 """
 
 import asyncio
+import math
+import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future, ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
+from itertools import islice
 from typing import Final
 
 import structlog
@@ -20,11 +23,11 @@ from tallystick.services.fraud.screening.namesakes import PartyDetails
 from tallystick.services.fraud.screening.normalization import normalize_name
 
 WAIT_S_MAX: Final = 1.0
-"""The longest that the service waits for its workers."""
+"""The longest that the service waits for one answer of a worker."""
 NAMES_MIN: Final = 8
 """Fewer names are not worth a message to another process."""
-NAMES_MAX: Final = 500
-"""The most names that one worker gets at a time."""
+NAMES_MAX: Final = 32
+"""The most names that one worker gets at a time. Their searches are wasted if it is late."""
 
 Queries = Mapping[bytes, tuple[str, PartyDetails]]
 """Names with their trusted details, by the key of their result."""
@@ -59,13 +62,21 @@ class NameWorkers:
 
     async def find_unmatched(self, queries: Queries, wait_s: float) -> list[bytes]:
         """Return the keys of the names for which a worker has found no match within `wait_s`."""
-        workers = self.list_ready()[: len(queries) // NAMES_MIN] if wait_s > 0 else []
-        items = list(queries.items())[: NAMES_MAX * len(workers)]
-        searches = [
-            self._search(worker, dict(items[index :: len(workers)]), min(wait_s, WAIT_S_MAX))
-            for index, worker in enumerate(workers)
-        ]
-        return [key for keys in await asyncio.gather(*searches) for key in keys]
+        workers = self.list_ready()[: len(queries) // NAMES_MIN]
+        items, deadline_s = iter(queries.items()), time.monotonic() + wait_s
+        unmatched: list[bytes] = []
+
+        async def feed_worker(worker: ProcessPoolExecutor) -> None:
+            size = min(NAMES_MAX, math.ceil(len(queries) / len(workers)))
+            while (
+                worker in self.list_ready() and (remaining_s := deadline_s - time.monotonic()) > 0
+            ):
+                if not (chunk := dict(islice(items, size))):
+                    return
+                unmatched.extend(await self._search(worker, chunk, min(remaining_s, WAIT_S_MAX)))
+
+        await asyncio.gather(*map(feed_worker, workers))
+        return unmatched
 
     async def _search(
         self, worker: ProcessPoolExecutor, queries: Queries, wait_s: float

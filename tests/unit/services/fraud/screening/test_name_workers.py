@@ -38,6 +38,7 @@ async def test_worker_follows_the_lists_and_its_death_clears_no_name(
     parties, tmp_path, monkeypatch
 ):
     monkeypatch.setattr(name_workers, "NAMES_MIN", 1)
+    monkeypatch.setattr(name_workers, "NAMES_MAX", 1)
     monkeypatch.setattr(name_workers, "WAIT_S_MAX", TIMEOUT_S)
     database, others = open_database(f"sqlite:///{tmp_path}/books.sqlite"), set(active_children())
     async with screening_bank(database, parties.fake_ledger, tmp_path) as bank:
