@@ -39,7 +39,7 @@ from tallystick.services.database.blocks.digest_cache import DigestCache
 from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.store.access_log import lock_access_log_head
-from tallystick.services.database.tables.screening import REQUESTS
+from tallystick.services.database.tables.screening import REQUESTS, STOPPED
 from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
 from tallystick.services.fraud.screening.decision import (
@@ -232,7 +232,12 @@ def _select_paid_keys(payments: Table, accounts: Table) -> Select[Any]:
         payer.scalar_subquery() == screening_requests.KEY_PAYER,
         payee.scalar_subquery() == REQUESTS.c.account,
     )
-    return _PAGE_KEYS.where(_AWAITS_MONEY, has_settled).limit(CREDITS_MAX)
+    # A credit that is held without a match stays selected, and must not displace a spendable one.
+    is_stopped = exists().where(
+        STOPPED.c.payment == screening_requests.KEY_PAYMENT_ID,
+        STOPPED.c.payer == screening_requests.KEY_PAYER,
+    )
+    return _PAGE_KEYS.where(_AWAITS_MONEY, has_settled).order_by(is_stopped).limit(CREDITS_MAX)
 
 
 def _find_account_hit_ids(

@@ -6,6 +6,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from tallystick.services.books.index.projection import controls
+from tallystick.services.compliance.cases.unlisted_hits import NO_MESSAGE, Credit, hold_credit
+from tallystick.services.compliance.screening.hits import BlockedPayment
 from tallystick.services.fraud.screening import incoming_payments, pending_sweep
 from tallystick.services.fraud.screening.pending_sweep import search_pending_hits
 from tallystick.services.iso.payment.waiting_room import HoldCounter, read_waiting_room
@@ -61,6 +63,20 @@ def test_burst_is_stored_in_steps_and_blocked_once_while_the_books_lag(gateway, 
     gateway.work(rounds=1)
     assert {gateway.read_blocked_minor(incoming.raw) for incoming in listed} == {AMOUNT_MINOR}
     assert list(filter(gateway.is_delivered, (*listed, clean))) == [clean]
+
+
+def test_held_credit_with_a_clean_message_does_not_delay_a_listed_one(gateway, monkeypatch):
+    monkeypatch.setattr(incoming_payments, "CREDITS_MAX", 1)
+    gateway.bank.import_name("Orsolya Vantreight")
+    clean = gateway.announce("Paul Roux")
+    gateway.scenario.seal("received", clean.raw)
+    digest, now_ms = gateway.scenario.digest(clean.raw), gateway.ledger.now_ms
+    blocked = BlockedPayment(digest, gateway.account.account, clean.id, "USD", AMOUNT_MINOR, now_ms)
+    position = gateway.scenario.places["received"].position
+    credit = Credit(ALDER, position, gateway.birch.account, blocked)
+    gateway.run(gateway.database.write(hold_credit, gateway.vault, credit, NO_MESSAGE, "Late."))
+    listed = gateway.receive("Orsolya Vantreight")
+    assert gateway.read_blocked_minor(listed.raw) == AMOUNT_MINOR
 
 
 def test_sweep_and_recount_visit_no_earlier_hold(gateway, monkeypatch):
