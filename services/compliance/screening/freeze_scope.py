@@ -80,7 +80,7 @@ def read_freeze_links(
     ids = set(freezes).union(*vault.find_linked_ids(keys).values())
     accounts = HoldingGraph(connection, ids, ids).by_account
     spellings = vault.find_linked_ids([key for key in accounts if len(key) == ID_BYTES])
-    return set[object](ids).union(*accounts.values(), *spellings.values())
+    return set[object](ids).union(accounts, *accounts.values(), *spellings.values())
 
 
 def list_covered_ledger_accounts(

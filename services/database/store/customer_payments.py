@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
-from sqlalchemy import Connection, bindparam, delete, select, tuple_, update
+from sqlalchemy import Connection, bindparam, delete, func, select, tuple_, update
 from sqlalchemy.dialects import postgresql, sqlite
 
 from tallystick.services.database.store.fraud_histories import erase_histories
@@ -100,6 +100,15 @@ def load_customer_payments(
         for batch in batched(ids)
         for row in connection.execute(_BY_IDS, {"ids": batch})
     }
+
+
+def count_customer_payments(connection: Connection, keys: Iterable[bytes]) -> int:
+    """Return the sum of the numbers of payments of these people and ledger accounts."""
+    return sum(
+        connection.scalars(select(func.count()).where(column.in_(batch))).one()
+        for batch in batched(keys)
+        for column in (_COLUMNS.person, _COLUMNS.account)
+    )
 
 
 def load_hub_customers(

@@ -16,6 +16,7 @@ from tallystick.services.compliance.cases.freezes import read_credit_freezes
 from tallystick.services.compliance.screening.freeze_scope import read_freeze_links
 from tallystick.services.compliance.screening.hits import RESCREEN_MESSAGES
 from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.store.customer_payments import count_customer_payments
 from tallystick.services.database.tables.gateway import MESSAGES, State
 from tallystick.services.iso.messages.execution_dates import value_date
 from tallystick.services.iso.messages.message_ids import is_return_id
@@ -33,7 +34,7 @@ SWEEP_INTERVAL_S: Final = 5.0
 """Shortest interval between two searches for payments while the freezes stay the same."""
 REST_S_PER_MESSAGE: Final = 0.02
 """How long each open message delays the next search after one that found nothing, unless a freeze
-widens. The customer check stops new payments, and no paused payment of a frozen customer resumes.
+widens or its customer has another payment. No paused payment of a frozen customer resumes.
 """
 
 _OPEN_COUNT: Final = select(func.count()).where(MESSAGES.c.due_ms >= 0)
@@ -51,7 +52,7 @@ class FreezeWatch:
     _freezes: set[bytes] = field(default_factory=set)
     _restricted: dict[bytes, int] = field(default_factory=dict)
     _due_s: float = 0.0
-    _links: set[object] = field(default_factory=set)
+    _scope: tuple[set[object], int] | None = None
     _rest_until_s: float = 0.0
 
     async def run(self) -> None:
@@ -104,9 +105,11 @@ class FreezeWatch:
         rest_s = REST_S_PER_MESSAGE * snapshot.connection.scalars(_OPEN_COUNT).one()
         if rest_s > SWEEP_INTERVAL_S:
             links = read_freeze_links(snapshot.connection, vault, self._freezes)
-            if links == self._links and time.monotonic() < self._rest_until_s:
+            keys = [link for link in links if isinstance(link, bytes)]
+            scope = links, count_customer_payments(snapshot.connection, keys)
+            if scope == self._scope and time.monotonic() < self._rest_until_s:
                 return {}
-            self._links = links
+            self._scope = scope
         self._rest_until_s = 0.0
         frozen, has_unknown = customer_freezes.find_unstopped_payments(
             snapshot, vault, bank, self._freezes

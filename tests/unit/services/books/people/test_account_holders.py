@@ -224,7 +224,7 @@ def test_import_reads_only_the_freezes_that_it_could_widen(staff, bank):
     assert list(map(count_freezes, customers)) == [1, 0]
 
 
-def test_crowded_gateway_searches_its_payments_again_when_a_freeze_widens(staff, bank, monkeypatch):
+def test_crowded_gateway_searches_again_when_a_freeze_covers_more(staff, bank, monkeypatch):
     def count_searches() -> int:
         staff.run(watch._stop_payments())
         return search.call_count
@@ -244,6 +244,9 @@ def test_crowded_gateway_searches_its_payments_again_when_a_freeze_widens(staff,
     assert count_searches() == 1
     staff.import_rows(holder("Wim", second))
     assert [count_searches(), count_searches()] == [2, 2]
+    for iban, searches in (other, 2), (second, 3):
+        staff.check_limits((iban, 1))
+        assert count_searches() == searches
 
 
 def test_freeze_reaches_ledger_accounts_but_never_the_pooled_one(staff, bank):
