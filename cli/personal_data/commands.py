@@ -338,8 +338,8 @@ def maintain(
 def purge(config: BooksConfigFile, as_json: Json = False) -> None:
     """Remove the traces of earlier erasures now.
 
-    Payments wait while the key database is rewritten, and continue while every record is indexed
-    with a new search secret. If the command is interrupted, it resumes where it stopped.
+    It rewrites the key database, and indexes every record with a new search secret, while payments
+    continue. If the command is interrupted, run it again.
     """
     run_with_books(config, lambda books, _: purge_traces(books, KINDS))
     print_result(as_json, {"purged": True}, "The purge is complete. Take a new backup.")

@@ -24,7 +24,16 @@ from sqlalchemy.util.concurrency import await_only, greenlet_spawn, in_greenlet
 from tallystick.common.errors import OperationalError
 from tallystick.services.personal_data import postgres_scrub, sqlite_files
 from tallystick.services.personal_data.key_upgrade import ALL_TABLES, missing_database_message
-from tallystick.services.personal_data.person_keys import KEY_DATABASE_INFO, KEYS, PEOPLE, SECRETS
+from tallystick.services.personal_data.person_keys import (
+    KEY_DATABASE_INFO,
+    KEYS,
+    PEOPLE,
+    SECRETS,
+    STORES,
+)
+from tallystick.services.personal_data.postgres_drafts import PostgresDrafts
+from tallystick.services.personal_data.sqlite_drafts import SqliteDrafts
+from tallystick.services.personal_data.table_drafts import Draft, DraftDialect
 from tallystick.services.sql.batches import SCAN_SETTINGS, VALUES_PER_QUERY_MAX
 from tallystick.services.sql.bulk_insert import insert_rows
 from tallystick.services.sql.engines import create_postgres_engine, create_sqlite_engine
@@ -52,6 +61,10 @@ SNAPSHOT_WAIT_S: Final = 10.0
 _POLL_S: Final = 0.05
 
 
+class KeyDatabaseBusy(OperationalError):
+    """Another session's lock or snapshot prevents the operation for now."""
+
+
 class KeyDatabase(Protocol):
     """The interface of a key database. Failures raise `OperationalError` with a readable
     message.
@@ -59,6 +72,7 @@ class KeyDatabase(Protocol):
 
     where: str
     """The location for display: the file path, or the server address without credentials."""
+    drafts: DraftDialect
 
     def exists(self) -> bool:
         """Return whether the key database has been created."""
@@ -78,12 +92,16 @@ class KeyDatabase(Protocol):
 
     def scrub(self) -> None:
         """Remove the remains of deleted rows from the database's files, or raise
-        `OperationalError`.
+        `OperationalError`. All other sessions wait meanwhile, unlike with `online_scrub`.
         """
         ...
 
     def scrub_secrets(self) -> None:
-        """Like `scrub`, but only for the search secrets, which takes no time."""
+        """Like `scrub`, but only for the search and store secrets, which takes no time."""
+        ...
+
+    def prepare_swap(self, draft: Draft) -> None:
+        """Make a filled draft ready for every reader, or raise `KeyDatabaseBusy`."""
         ...
 
     def check_can_scrub(self) -> None:
@@ -122,7 +140,7 @@ def _translate_errors(
         if get_sqlstate(error) == NO_TABLE:
             raise OperationalError(missing_database_message(location)) from None
         if get_sqlstate(error) == LOCK_TIMEOUT:
-            raise OperationalError(
+            raise KeyDatabaseBusy(
                 f"another session, such as pg_dump, holds a lock on the key database ({location});"
                 " try again when it has ended"
             ) from None
@@ -149,6 +167,7 @@ class SqliteKeyDatabase:
             )
         self.path = path
         self.where = str(path)
+        self.drafts: DraftDialect = SqliteDrafts()
         self._read_engine = self._create_engine("BEGIN", f"cache_size=-{READER_CACHE_KB}")
         self._write_engine = self._create_engine("BEGIN IMMEDIATE")
 
@@ -209,6 +228,9 @@ class SqliteKeyDatabase:
         """Overwrite the journal. The secrets fit on one page, so `secure_delete` reaches them."""
         self._change_files(sqlite_files.wipe_journal)
 
+    def prepare_swap(self, draft: Draft) -> None:
+        """Do nothing: no reader outlasts a commit."""
+
     def _change_files(self, change: Callable[[Path, float], None]) -> None:
         try:
             with _translate_errors(sqlite_error_message, self.where):
@@ -251,6 +273,7 @@ class PostgresKeyDatabase:
         """Start the connection thread. `label` names the database in error messages."""
         self._label = label
         self.where = url.partition("?")[0].rpartition("@")[2]
+        self.drafts: DraftDialect = PostgresDrafts()
         server_settings = {"application_name": "tallystick personal-data"}
         self._engine = create_postgres_engine(
             url, "read-write", server_settings, CONNECTIONS, BUSY_TIMEOUT_S, disabled_settings
@@ -292,7 +315,17 @@ class PostgresKeyDatabase:
         self._rewrite_tables(KEYS.sorted_tables)
 
     def scrub_secrets(self) -> None:
-        self._rewrite_tables([SECRETS])
+        self._rewrite_tables([SECRETS, STORES, KEY_DATABASE_INFO])
+
+    def prepare_swap(self, draft: Draft) -> None:
+        """Wait for the snapshots that lack some of the draft's rows, and collect its statistics."""
+
+        def vacuum(connection: Connection) -> None:
+            if self.drafts.has_triggers(connection, draft):
+                connection.exec_driver_sql(f"VACUUM (ANALYZE, TRUNCATE false) {draft.name}")
+
+        self.check_can_scrub()
+        self.run_transaction(vacuum, "AUTOCOMMIT")
 
     def _rewrite_tables(self, tables: Sequence[Table]) -> None:
         self.check_can_scrub()
@@ -312,7 +345,7 @@ class PostgresKeyDatabase:
             lambda connection: postgres_scrub.list_blockers(connection, horizon)
         ):
             if time.monotonic() >= deadline_s:
-                raise OperationalError(
+                raise KeyDatabaseBusy(
                     "PostgreSQL cannot purge the erased encryption keys from the files of the "
                     f"key database ({self.where}), because they are still needed by "
                     f"{blockers[0]}; end that session or prepared transaction, or drop that "

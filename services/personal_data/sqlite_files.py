@@ -18,6 +18,7 @@ from sqlalchemy import Connection
 
 from tallystick.common.errors import OperationalError
 from tallystick.services.personal_data.person_keys import ERASURES, MARKS, NAMES, PEOPLE
+from tallystick.services.personal_data.table_drafts import DRAFT_PREFIX
 
 CHANGE_LOG: Final = "key_changes"
 """The table of changed rowids. It is not part of a copy."""
@@ -45,7 +46,10 @@ def create_change_log(connection: Connection) -> None:
 def copy_database(source: Path, target: Path, busy_s: float) -> None:
     """Write a consistent copy of `source` into the empty file `target`."""
     with closing(sqlite3.connect(source, busy_s, isolation_level=None)) as connection:
-        query = "SELECT name, sql FROM sqlite_master WHERE type = ? AND sql LIKE 'CREATE%'"
+        query = (
+            "SELECT name, sql FROM sqlite_master WHERE type = ? AND sql LIKE 'CREATE%'"
+            f" AND tbl_name NOT GLOB '{DRAFT_PREFIX}*'"
+        )
         tables = dict(connection.execute(query + " AND name NOT LIKE 'sqlite%'", ["table"]))
         indexes = dict(connection.execute(query, ["index"]))
         has_log = tables.pop(CHANGE_LOG, None) and tables.keys() >= set(_LARGE_TABLES)

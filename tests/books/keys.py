@@ -2,11 +2,12 @@
 
 from pathlib import Path
 
-from sqlalchemy import insert, text
+from sqlalchemy import insert, select, text
 
 from tallystick.services.personal_data import person_keys
 from tallystick.services.personal_data.key_database import open_key_database
 from tallystick.services.personal_data.key_upgrade import ALL_TABLES
+from tallystick.services.personal_data.table_drafts import Draft
 from tallystick.services.personal_data.vault import Vault
 
 
@@ -15,6 +16,26 @@ def create_vault(folder: Path) -> Vault:
     vault = Vault(open_key_database("sqlite:///people-keys.sqlite", folder))
     vault.initialize()
     return vault
+
+
+def read_secrets(vault, ids) -> list[bytes]:
+    """Return the keys, index tokens and encrypted marks of these ids."""
+
+    def read(connection):
+        values = list(person_keys.fetch_keys(connection, ids).values())
+        for table in (person_keys.MARKS, person_keys.NAMES):
+            for row in connection.execute(select(table).where(table.c.person.in_(ids))):
+                values += [row.token, row.sealed]
+        return values
+
+    return vault.keys.read(read)
+
+
+def leave_draft(vault: Vault) -> None:
+    """Leave the copy of the keys that an interrupted scrub would."""
+    draft = Draft(person_keys.PEOPLE)
+    vault.keys.write(lambda keys: vault.keys.drafts.create(keys, draft))
+    assert vault.keys.write(draft.copy_batch)
 
 
 def write_format_1_keys(keys, secret: bytes, people, marks, names=(), holds=()) -> None:

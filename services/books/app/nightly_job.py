@@ -1,4 +1,4 @@
-"""The nightly job on personal data: compare the keys, erase expired people, and purge if it is due.
+"""The nightly job on personal data: scrub and compare the keys, purge, and erase expired people.
 
 One instance of the books service starts it as a command, so that it delays no page.
 """
@@ -52,9 +52,7 @@ async def run_nightly_job(
         deadline_s = time.monotonic() + STEP_S_MAX
         return lambda: time.monotonic() > deadline_s
 
-    scrub_due_ms = await books.database.read(purge.SCRUB_DUE_MS.read)
-    if scrub_due_ms is not None and scrub_due_ms <= now_ms:
-        await purge.scrub_keys(books)
+    await purge.scrub_keys(books)
     if problems := await check_key_consistency(books):
         raise OperationalError(problems[0])
     due_ms = await books.database.read(purge.read_purge_due_ms)

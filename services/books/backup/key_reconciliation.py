@@ -106,7 +106,7 @@ async def check_key_consistency(books: Books, *, is_quick: bool = False) -> list
     """Compare the books database with its encryption keys, update the operator alerts, and return
     their messages.
 
-    Also remove any remains of deleted keys from the key database's files.
+    Also remove any remains of deleted keys from the files of a small key database.
     """
     differences = await find_key_store_differences(books, is_quick=is_quick)
     messages = differences.alert_messages()
@@ -179,7 +179,6 @@ def _repeat_erasures(
     marks = tuple(mark for group in logged_marks for mark in group)
     subjects = [DataSubject(tuple(ids), marks)]
     erasure.leave_tombstones(connection, vault, kinds, subjects[0])
-    purge.SCRUB_DUE_MS.write(connection, 0)  # a restore may have lost the certified deadline
     if marks:
         subjects.append(DataSubject(tuple(ids), ()))
     counts = (erasure.delete_records(connection, kinds, subject) for subject in subjects)

@@ -33,6 +33,7 @@ from tallystick.services.database.tables.permanent import GENERATIONS, PERMANENT
 from tallystick.services.personal_data.key_database import PostgresKeyDatabase, read_store_secret
 from tallystick.services.personal_data.key_upgrade import is_paired_with
 from tallystick.services.personal_data.person_keys import KEYS
+from tallystick.services.personal_data.sqlite_drafts import SqliteDrafts
 from tallystick.services.personal_data.sqlite_files import CHANGE_LOG
 from tallystick.services.personal_data.tables import KEYS_OF
 from tallystick.services.sql.leases import LEASES
@@ -140,8 +141,9 @@ def _copy_database(
         target.exec_driver_sql(f"SET LOCAL {limit} = 0")
     if create_tables is not None:
         create_tables(target)
-    # Leases and logged changes matter only to running processes.
-    tables = match_tables(source, target, skipped=[LEASES.name, CHANGE_LOG])
+    # Leases, logged changes and drafts matter only to running processes.
+    drafts = SqliteDrafts().list_names(source)
+    tables = match_tables(source, target, skipped=[LEASES.name, CHANGE_LOG, *drafts])
     for table in tables if create_tables else ():
         copy_table(source, target, table)
     return sum(verify_table(source, target, table) for table in tables)

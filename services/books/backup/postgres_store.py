@@ -23,6 +23,7 @@ from tallystick.common.errors import OperationalError, require_present
 from tallystick.services.books.backup.manifest import Engine
 from tallystick.services.personal_data.key_database import PostgresKeyDatabase
 from tallystick.services.personal_data.key_upgrade import ALL_TABLES
+from tallystick.services.personal_data.table_drafts import DRAFT_PREFIX
 from tallystick.services.sql.postgres_tls import SYSTEM_AUTHORITIES
 from tallystick.services.sql.session_monitor import MONITOR_NAME
 
@@ -79,6 +80,7 @@ class PostgresStore:
                 "--no-password",
                 f"--table={schema}.*",
                 *(f"--exclude-table={schema}.{name}" for name in _KEY_RELATIONS),
+                f"--exclude-table={schema}.{DRAFT_PREFIX}*",
                 f"--file={path}",
                 f"--dbname={self._client_url}",
             ],

@@ -15,7 +15,7 @@ from tallystick.network.wire.genesis import genesis_hash
 from tallystick.services.books.people import erasure
 from tallystick.services.books.people.erasure import SubjectData
 from tallystick.services.books.people.person_scope import ALL_NAMES, NameChoice
-from tallystick.services.books.people.purge import PURGE_DELAY_DAYS, has_key_traces
+from tallystick.services.books.people.purge import has_key_traces
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.store.access_log import (
     OPERATOR_AUTHOR,
@@ -123,8 +123,7 @@ def _describe_traces(books: Books, has_scrub_failed: bool) -> list[str]:
     with suppress(OperationalError):  # the certificate must be written in any case
         if not has_key_traces(books.keys):
             return [_SEARCH_NOTICE]
-    deadline = f"the nightly job rewrites them, within {PURGE_DELAY_DAYS + 1} days"
-    return [f"{_KEY_NOTICE} {deadline}", _SEARCH_NOTICE]
+    return [f"{_KEY_NOTICE} the next nightly job has succeeded", _SEARCH_NOTICE]
 
 
 async def log_access(books: Books, action: str, person: PersonId) -> None:

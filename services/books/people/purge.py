@@ -1,7 +1,8 @@
 """Removes the traces of earlier erasures, which takes time in proportion to all stored data.
 
-A purge rotates the search secret, so that an old copy of the store cannot confirm a guessed name,
-and scrubs the key database. Each batch commits with its cursor, so any process can continue it.
+A scrub removes deleted keys from the key database's files. A purge also rotates the search secret,
+so that an old copy of the store cannot confirm a guessed name. Each batch of a rotation commits
+with its cursor, so any process can continue it.
 """
 
 import asyncio
@@ -16,6 +17,7 @@ from tallystick.common.time_units import DAY_MS
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.personal_data import search_secrets
 from tallystick.services.personal_data.job_state import JobState, lock_jobs
+from tallystick.services.personal_data.online_scrub import scrub_online
 from tallystick.services.personal_data.person_keys import PEOPLE, SCRUBS_DUE
 from tallystick.services.personal_data.record_kinds import After, RecordKind
 from tallystick.services.personal_data.vault import KEY_CACHE_S, Vault
@@ -25,7 +27,7 @@ PURGE_DELAY_DAYS: Final = 28
 WRITER_WAIT_S: Final = KEY_CACHE_S + 60
 """How long other processes may still commit tokens of an earlier secret."""
 PROMPT_SCRUB_KEYS_MAX: Final = 20_000
-"""Largest key database that each erasure scrubs. Payments wait during a scrub."""
+"""Largest key database that each erasure scrubs in one step, for which payments wait."""
 
 
 class _Rotation(NamedTuple):
@@ -35,8 +37,6 @@ class _Rotation(NamedTuple):
 
 
 _DUE_MS: Final = JobState("purge due", int)
-SCRUB_DUE_MS: Final = JobState("scrub due", int)
-"""Separate, because a rotation can take weeks and must not delay the scrub of later erasures."""
 _ROTATION: Final = JobState("rotation", _Rotation)
 _USED_SECRETS: Final = JobState("search secrets", set[bytes])
 """The ids of the secrets from which the store's tokens may be derived."""
@@ -44,8 +44,7 @@ _USED_SECRETS: Final = JobState("search secrets", set[bytes])
 
 def schedule_purge(connection: Connection, now_ms: int) -> None:
     """Make a purge due after `PURGE_DELAY_DAYS`, unless one is due earlier."""
-    for deadline in (_DUE_MS, SCRUB_DUE_MS):
-        deadline.write_if_absent(connection, now_ms + PURGE_DELAY_DAYS * DAY_MS)
+    _DUE_MS.write_if_absent(connection, now_ms + PURGE_DELAY_DAYS * DAY_MS)
 
 
 def read_purge_due_ms(connection: Connection) -> int | None:
@@ -55,6 +54,8 @@ def read_purge_due_ms(connection: Connection) -> int | None:
 
 def is_scrub_quick(vault: Vault) -> bool:
     """Return whether the key database is small enough to be scrubbed at any time."""
+    if vault.keys.read(vault.keys.drafts.list_names):  # only an online scrub destroys them
+        return False
     query = select(PEOPLE.c.id).offset(PROMPT_SCRUB_KEYS_MAX).limit(1)
     return vault.keys.read(lambda keys: keys.scalar(query)) is None
 
@@ -66,16 +67,14 @@ def has_key_traces(vault: Vault) -> bool:
 
 async def scrub_unless_deferred(books: Books) -> None:
     """Scrub the key database, unless it is large and the nightly job will do so."""
-    if await books.database.write(SCRUB_DUE_MS.read) is None:
+    if await asyncio.to_thread(is_scrub_quick, books.keys):
         await asyncio.to_thread(books.keys.scrub)
-    elif await asyncio.to_thread(is_scrub_quick, books.keys):
-        await scrub_keys(books)
 
 
 async def scrub_keys(books: Books) -> None:
-    """Scrub the key database now. Payments wait meanwhile."""
-    await asyncio.to_thread(books.keys.scrub)
-    await books.database.write(SCRUB_DUE_MS.clear)
+    """Scrub a key database of any size now, if that is due."""
+    await scrub_unless_deferred(books)
+    await scrub_online(books.keys.keys)
 
 
 async def purge_traces(

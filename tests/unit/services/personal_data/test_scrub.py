@@ -16,20 +16,7 @@ from tallystick.common.errors import OperationalError
 from tallystick.services.personal_data import key_database, person_keys
 from tallystick.services.personal_data.key_database import open_key_database
 from tallystick.services.personal_data.vault import Vault
-from tests.books.keys import create_vault, write_format_1_keys
-
-
-def read_secrets(vault, ids) -> list[bytes]:
-    """Return the keys, index tokens and encrypted marks of these ids."""
-
-    def read(connection):
-        values = list(person_keys.fetch_keys(connection, ids).values())
-        for table in (person_keys.MARKS, person_keys.NAMES):
-            for row in connection.execute(select(table).where(table.c.person.in_(ids))):
-                values += [row.token, row.sealed]
-        return values
-
-    return vault.keys.read(read)
+from tests.books.keys import create_vault, read_secrets, write_format_1_keys
 
 
 def test_sqlite_scrub_removes_stale_page_copies(tmp_path, monkeypatch):

@@ -26,6 +26,7 @@ from tallystick.services.personal_data.record_kinds import RecordKind
 from tallystick.services.sql import row_spool
 from tallystick.services.sql.connections import open_database
 from tests.books.customers import BANK_VIEWER
+from tests.books.keys import leave_draft
 from tests.books.purges import purge_now
 from tests.unit.services.books import installation as installations
 from tests.unit.services.books.installation import Installation
@@ -202,6 +203,18 @@ async def test_damaged_backup_changes_nothing(site, file):
     path.write_bytes(path.read_bytes()[:-1])
     with pytest.raises(OperationalError, match="checksum"):
         await site.restore(site.backup)
+    assert await site.state() == EVERYTHING
+
+
+async def test_interrupted_scrub_is_in_no_backup_and_does_not_hinder_a_restore(site):
+    with site.open_key_vault() as vault:
+        leave_draft(vault)
+    backup = site.back_up()
+    for path in (backup.keys_file, *backup.folder.iterdir()):
+        assert b"key_draft" not in path.read_bytes()
+    await site.restore(backup)
+    with site.open_key_vault() as vault:
+        assert vault.get_or_create_person("iban:new") == vault.find_person("iban:new")
     assert await site.state() == EVERYTHING
 
 

@@ -20,6 +20,7 @@ from tallystick.services.database.store import payment_references as references
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.services.runtime.books_config import database_url, load_config
 from tallystick.services.sql.connections import open_database
+from tests.books.keys import leave_draft
 from tests.books.ledgers import build_everyday_scenario, load_books
 
 PAYMENT = bytes(20), bytes(32)
@@ -46,9 +47,11 @@ def bank(tmp_path):
         finally:
             await database.close()
 
-    asyncio.run(
-        start(lambda *args: references.store_references(*args, [(PAYMENT, "Café")], 1), True)
-    )
+    def fill(connection, vault):
+        references.store_references(connection, vault, [(PAYMENT, "Café")], 1)
+        leave_draft(vault)
+
+    asyncio.run(start(fill, is_new=True))
     return SimpleNamespace(
         folder=tmp_path,
         file=config.with_name("books.sqlite"),

@@ -1,4 +1,4 @@
-"""An erasure's certificate says whether its keys are still on disk, and a purge removes them."""
+"""An erasure's certificate says whether its keys are still on disk, until the nightly job."""
 
 import asyncio
 import json
@@ -50,5 +50,10 @@ def test_certificate_reports_a_deferred_scrub(site, monkeypatch, is_large):
     commands.erase("user:leaver", config, certificate, yes=True)
     notice = json.loads(certificate.read_text())["notice"]
     assert ("keys can be recovered" in notice) == is_key_on_disk() == is_large
-    commands.purge(config)
+    commands.maintain(config)
     assert not is_key_on_disk()
+    with site.open_key_vault() as vault:
+        secrets = set(vault.get_search_secrets())
+        commands.purge(config)
+        vault.clear_cache()
+        assert secrets.isdisjoint(vault.get_search_secrets())

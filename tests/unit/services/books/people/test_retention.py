@@ -181,19 +181,19 @@ async def test_wrong_clock_restore_size_and_late_hold_each_prevent_erasure(bank,
 async def test_purge_waits_until_due_and_resumes_with_the_same_secret(bank, monkeypatch):
     monkeypatch.setattr(purge, "WRITER_WAIT_S", 0)
     monkeypatch.setattr(purge, "is_scrub_quick", lambda _: False)
-    monkeypatch.setattr(bank.vault.keys, "scrub", scrub := Mock())
     await advance(bank)
     secrets = bank.vault.get_search_secrets()
     for retention in build_run(bank), None:
         await nightly_job.run_nightly_job(bank.books, KINDS, retention, unix_ms())
-    assert (bank.vault.get_search_secrets(), scrub.call_count) == (secrets, 0)
+        assert purge.has_key_traces(bank.vault) == (retention is not None)
+    assert bank.vault.get_search_secrets() == secrets
     due_ms = await bank.database.read(purge.read_purge_due_ms)
     with monkeypatch.context() as patch:
         patch.setattr(nightly_job, "STEP_S_MAX", -1)
         await nightly_job.run_nightly_job(bank.books, KINDS, None, due_ms)
     new_secret, _ = bank.vault.get_search_secrets()
     await nightly_job.run_nightly_job(bank.books, KINDS, None, due_ms)
-    assert (bank.vault.get_search_secrets(), scrub.call_count) == ((new_secret,), 1)
+    assert bank.vault.get_search_secrets() == (new_secret,)
     assert await bank.database.read(purge.read_purge_due_ms) is None
 
 
@@ -210,8 +210,7 @@ async def test_unfinished_purge_does_not_skip_a_later_erasure(bank, monkeypatch,
         await purge_now(bank.books)
         assert secrets.isdisjoint(bank.vault.get_search_secrets())
     else:
-        due_ms = unix_ms() + purge.PURGE_DELAY_DAYS * DAY_MS
-        await nightly_job.run_nightly_job(bank.books, KINDS, None, due_ms)
+        await nightly_job.run_nightly_job(bank.books, KINDS, None, unix_ms())
     assert not purge.has_key_traces(bank.vault)
 
 

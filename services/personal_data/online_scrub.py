@@ -1,0 +1,99 @@
+"""Removes deleted keys from the files of a key database of any size, while payments continue.
+
+Neither database can overwrite every copy of a single row. The remaining rows therefore move to a
+fresh table (`table_drafts`) in short transactions, and the old table is destroyed.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Final, TypeVar
+
+from sqlalchemy import Connection, select
+
+from tallystick.common.errors import OperationalError
+from tallystick.services.personal_data.key_database import KeyDatabase, KeyDatabaseBusy
+from tallystick.services.personal_data.person_keys import (
+    HOLDS,
+    MARKS,
+    NAMES,
+    PEOPLE,
+    SCRUBS_DUE,
+    complete_scrubs,
+)
+from tallystick.services.personal_data.table_drafts import Draft
+
+T = TypeVar("T")
+
+BUSY_WAIT_S: Final = 2 * 3_600
+"""How long a step waits for other sessions, such as a backup."""
+RETRY_S: Final = 5.0
+
+
+async def scrub_online(keys: KeyDatabase) -> None:
+    """Scrub the key database if that is due. An interrupted scrub stays due, and starts again.
+
+    Raises:
+        OperationalError: The database failed or stayed busy, or another process began a scrub.
+    """
+    due = await asyncio.to_thread(keys.read, _list_due_scrubs)
+    await _discard_drafts(keys)
+    if not due:
+        return
+    await _retry_while_busy(keys.check_can_scrub)
+    for table in (PEOPLE, MARKS, NAMES, HOLDS):
+        await _replace_table(keys, Draft(table))
+    await _retry_while_busy(keys.scrub_secrets)
+    await _write_step(keys, partial(complete_scrubs, requests=due))
+
+
+def _list_due_scrubs(connection: Connection) -> list[bytes]:
+    return list(connection.scalars(select(SCRUBS_DUE)))
+
+
+async def _replace_table(keys: KeyDatabase, draft: Draft) -> None:
+    def copy_batch(connection: Connection) -> int:
+        if not keys.drafts.has_triggers(connection, draft):
+            raise OperationalError("another process has begun to rewrite the key database")
+        return draft.copy_batch(connection)
+
+    def swap_if_complete(connection: Connection) -> bool:
+        if copy_batch(connection):  # open snapshots would miss these rows
+            return False
+        keys.drafts.swap(connection, draft)
+        return True
+
+    await _write_step(keys, partial(keys.drafts.create, draft=draft))
+    is_swapped = False
+    while not is_swapped:
+        while await _write_step(keys, copy_batch):
+            pass
+        await _retry_while_busy(partial(keys.prepare_swap, draft))
+        is_swapped = await _write_step(keys, swap_if_complete)
+    await _discard_drafts(keys)
+
+
+async def _discard_drafts(keys: KeyDatabase) -> None:
+    for name in await asyncio.to_thread(keys.read, keys.drafts.list_names):
+        while await _write_step(keys, partial(keys.drafts.discard_batch, name=name)):
+            pass
+
+
+async def _write_step(keys: KeyDatabase, work: Callable[[Connection], T]) -> T:
+    """Run a transaction, and then leave the database to payments for as long as it took."""
+    started_s = time.monotonic()
+    result = await _retry_while_busy(lambda: keys.write(work))
+    await asyncio.sleep(min(time.monotonic() - started_s, RETRY_S))
+    return result
+
+
+async def _retry_while_busy(step: Callable[[], T]) -> T:
+    deadline_s = time.monotonic() + BUSY_WAIT_S
+    while True:
+        try:
+            return await asyncio.to_thread(step)
+        except KeyDatabaseBusy:
+            if time.monotonic() >= deadline_s:
+                raise
+        await asyncio.sleep(RETRY_S)
