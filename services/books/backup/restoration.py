@@ -210,7 +210,8 @@ def _copy_erasure_log(vault: Vault, connection: Connection) -> bool:
 
 def _has_personal_records(connection: Connection) -> bool:
     tables = (LINKS, REFERENCES, NOTES, WEBHOOKS)
-    return any(connection.execute(select(table).limit(1)).first() for table in tables)
+    # The store may lack this release's columns.
+    return any(connection.scalar(select(1).select_from(table).limit(1)) for table in tables)
 
 
 def _require_intact_key_database(keys: KeyDatabase) -> None:

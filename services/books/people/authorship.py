@@ -8,7 +8,7 @@ stored as pseudonyms.
 from collections.abc import Iterator
 from typing import Any, Final
 
-from sqlalchemy import Column, ColumnElement, Connection, Row, func, select, update
+from sqlalchemy import Column, ColumnElement, Connection, Row, func, select, union_all, update
 
 from tallystick.services.database.store import notes
 from tallystick.services.database.tables.cases import ACCESS_LOG
@@ -83,7 +83,9 @@ def _iter_authored_notes(
     connection: Connection, vault: Vault, subject: DataSubject
 ) -> Iterator[Row[Any]]:
     pseudonyms = tuple(map(format_pseudonym, subject.ids))
-    for rows in batched(connection.execute(select(NOTES))):
+    is_own = _build_author_condition(connection, NOTES.c.written_by, subject)
+    candidates = union_all(select(NOTES).where(is_own), select(NOTES).filter_by(written_by=None))
+    for rows in batched(connection.execute(candidates)):
         yield from (
             row
             for row, note in notes.decrypt_note_rows(vault, rows)

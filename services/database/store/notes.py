@@ -70,6 +70,7 @@ def add_note(
             people, _NOTE_ENCODER.encode((text, author)), note_associated_data(account, payment_id)
         ),
         "written_ms": now_ms,
+        "written_by": author,
     }
     connection.execute(insert(NOTES), row)
     return Note(text, viewer.name, now_ms)

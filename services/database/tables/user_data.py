@@ -43,12 +43,15 @@ NOTES: Final = Table(
     Column("people", LargeBinary, nullable=False),
     Column("sealed", LargeBinary, nullable=False),
     Column("written_ms", Number, nullable=False),
+    Column("written_by", String(160)),
 )
 """Encrypted notes on an account or payment, with their authors.
 
-`owner` is the bank that may read the note, or NULL for the supervisor.
+`owner` is the bank that may read the note, or NULL for the supervisor. `written_by` repeats the
+author's pseudonym, and is NULL in the notes of releases up to 0.5.0.
 """
 Index("notes_about", NOTES.c.account, NOTES.c.id)
+Index("notes_written_by", NOTES.c.written_by)
 
 WEBHOOKS: Final = Table(
     "webhooks",

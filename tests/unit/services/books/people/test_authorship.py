@@ -42,6 +42,8 @@ async def authored_records(request, database, vault, monkeypatch):
                 fraud_dispositions.store_disposition, disposition, "anna.clerk", 3
             )
     if request.param != "pseudonyms":
+        forget_authors = text("UPDATE notes SET written_by = NULL")
+        await database.write(lambda connection: connection.execute(forget_authors).close())
         await prepare_databases(books)
 
     async def list_authors():

@@ -24,6 +24,7 @@ from tallystick.services.compliance.cases.customer_queries import (
     load_customer_file,
     search_customers,
 )
+from tallystick.services.database.store.notes import add_note
 from tallystick.services.iso.store import compression_switch
 from tallystick.services.personal_data.holdings import END_MS
 from tallystick.services.personal_data.identifiers import ANYBODY
@@ -78,6 +79,12 @@ async def add_customers(bank, numbers) -> None:
     result = await add_payees(bank.books, bank.officer.viewer, rows, numbers[0], gateway_scope=True)
     assert result.added == len(rows)
     await bank.check(*(make_order(party, 1) for party in parties))
+
+    def add_notes(connection):
+        for _ in range(len(numbers) // 2):
+            add_note(connection, bank.vault, bank.officer.viewer, bytes(20), None, "called", 1)
+
+    await bank.database.write(add_notes)
 
 
 async def measure_operations(bank, measure, number: int) -> dict[str, int]:
