@@ -59,6 +59,11 @@ LOCK_TIMEOUT: Final = "55P03"
 SNAPSHOT_WAIT_S: Final = 10.0
 """How long a scrub waits for older transactions to end."""
 _POLL_S: Final = 0.05
+_EXCLUDE_WRITERS: Final = text(
+    f"DO 'BEGIN PERFORM pg_advisory_xact_lock({int.from_bytes(b'tlkeys')});"
+    f" LOCK TABLE {PEOPLE.name} IN ROW EXCLUSIVE MODE; END'"
+)
+"""The table lock excludes releases up to 0.5.0. Their stronger one also waits for autovacuum."""
 
 
 class KeyDatabaseBusy(OperationalError):
@@ -303,7 +308,7 @@ class PostgresKeyDatabase:
 
     def write(self, work: Callable[[Connection], T]) -> T:
         def run_exclusively(connection: Connection) -> T:
-            connection.execute(text(f"LOCK TABLE {PEOPLE.name} IN SHARE ROW EXCLUSIVE MODE"))
+            connection.execute(_EXCLUDE_WRITERS)
             return work(connection)
 
         return self.run_transaction(run_exclusively)

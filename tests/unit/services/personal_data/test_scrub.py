@@ -143,6 +143,20 @@ def test_scrub_check_fails_for_non_owner_role(server, postgres):
         clerk.check_can_scrub()
 
 
+def test_writer_excludes_writers_of_all_releases_but_not_a_vacuum(server, postgres):
+    vault, _, database = postgres
+    vault.initialize()
+
+    def try_locks(_):
+        begin = "BEGIN; SET LOCAL lock_timeout = 1; "
+        server.sql("BEGIN; LOCK people IN SHARE UPDATE EXCLUSIVE MODE NOWAIT", database)
+        for lock in (key_database._EXCLUDE_WRITERS.text, "LOCK people IN SHARE ROW EXCLUSIVE MODE"):
+            with pytest.raises(AssertionError, match="canceling statement"):
+                server.sql(begin + lock, database)
+
+    vault.keys.write(try_locks)
+
+
 def test_close_ends_transactions_that_other_threads_wait_for(server):
     """Otherwise a service that is stopped under load never exits."""
     keys, has_started = open_key_database(server.create_database(), Path()), Event()
