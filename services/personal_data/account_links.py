@@ -13,6 +13,7 @@ from tallystick.services.personal_data import identifiers
 from tallystick.services.personal_data.identifier_cipher import IdentifierCipher
 from tallystick.services.personal_data.person_keys import KEY_LIST, MARKS, PEOPLE
 from tallystick.services.sql.batches import batched
+from tallystick.services.sql.key_lists import InKeyList
 
 LinkedIds = dict[bytes | str, set[bytes]]
 Spellings = dict[str, dict[str, bytes]]
@@ -24,7 +25,7 @@ _GROUPS: Final = (
     .outerjoin(MARKS, MARKS.c.person == _LINKED.c.id)
     .where(PEOPLE.c.id.in_(KEY_LIST))
 )
-_OWNERS: Final = select(MARKS).where(MARKS.c.token.in_(KEY_LIST) | MARKS.c.number.in_(KEY_LIST))
+_OWNERS: Final = select(MARKS).where(InKeyList(MARKS.c.token) | InKeyList(MARKS.c.number))
 
 
 def read_linked_ids(

@@ -32,13 +32,14 @@ class IdentifierCipher:
 
         self.fingerprint = derive_key(b"fingerprint")
         """Identifies the store in the key database without revealing its secret."""
-        self._token_key = derive_key(b"token")
+        self._token_hash = blake2b(digest_size=_TOKEN_BYTES, key=derive_key(b"token"))
         self._cipher = AESGCMSIV(derive_key(b"encryption"))
 
     def token(self, text: str) -> bytes:
         """Return the keyed hash under which `text` is indexed."""
-        data = text.encode(errors="replace")
-        return blake2b(data, digest_size=_TOKEN_BYTES, key=self._token_key).digest()
+        token_hash = self._token_hash.copy()
+        token_hash.update(text.encode(errors="replace"))
+        return token_hash.digest()
 
     def encrypt(self, text: str) -> bytes:
         """Return `text`, encrypted with a random nonce."""

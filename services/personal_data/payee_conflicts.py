@@ -132,6 +132,8 @@ def _plan_holder(
     if any(_has_same_holding(entry, payee) for entry in entries.values()):
         return
     plan.new.append(payee)
+    if not (entries or listed):
+        return
     listed_holders = set(map(_get_holder, listed)) - {_get_holder(payee)}
     holders = {_get_holder(row) for row in (payee, *listed) if not row.held_until}
     for id_, entry in entries.items():

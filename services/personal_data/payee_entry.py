@@ -166,7 +166,8 @@ def _parse_details(
     details = {}
     for field, text in texts.items():
         try:
-            details[field] = plain(text) and parsers[field](plain(text))
+            normalized = text and plain(text)
+            details[field] = normalized and parsers[field](normalized)
         except ValueError as error:
             raise _field_error(field, str(error)) from None
     if details.get("birth_date") and details.get("customer_type") == ORGANIZATION:

@@ -32,8 +32,9 @@ from sqlalchemy import (
 from tallystick.services.personal_data.identifier_cipher import IdentifierCipher
 from tallystick.services.personal_data.identifiers import ACCOUNT, NAME, NUMBER_MARK
 from tallystick.services.personal_data.name_spelling import derive_name_key
-from tallystick.services.sql.batches import batched
+from tallystick.services.sql.batches import VALUES_PER_QUERY_MAX, batched
 from tallystick.services.sql.bulk_insert import insert_mappings
+from tallystick.services.sql.key_lists import InKeyList
 
 KEY_BYTES: Final = 32
 ID_BYTES: Final = 16
@@ -115,8 +116,9 @@ SCRUBS_DUE: Final = Table("key_scrubs_due", KEYS, Column("id", LargeBinary, prim
 
 KEY_LIST: Final[BindParameter[Any]] = bindparam("keys", expanding=True)
 """The parameter for one of `batched`'s lists, in a statement that is built only once."""
-_KEYS: Final = select(PEOPLE.c.id, PEOPLE.c.key).where(PEOPLE.c.id.in_(KEY_LIST))
-_NAMES: Final = select(NAMES.c.person, NAMES.c.token).where(NAMES.c.person.in_(KEY_LIST))
+_KEYS: Final = select(PEOPLE.c.id, PEOPLE.c.key).where(InKeyList(PEOPLE.c.id))
+_NAMES: Final = select(NAMES.c.person, NAMES.c.token).where(InKeyList(NAMES.c.person))
+_TOKENS: Final = select(MARKS.c.token).where(InKeyList(MARKS.c.token))
 _OWNERS: Final = (
     select(MARKS.c.token, PEOPLE.c.id, PEOPLE.c.one, PEOPLE.c.key, NAMES.c.token)
     .join_from(MARKS, PEOPLE, PEOPLE.c.id == MARKS.c.person)
@@ -143,7 +145,7 @@ def find_owners(
     The id is that of the set's primary identifier.
     """
     unique_sets = [select_unique_identifiers(marks) for marks in mark_sets]
-    owners = _fetch_owners(
+    owners = fetch_owners(
         connection, cipher, {identifier for own_marks in unique_sets for identifier in own_marks}
     )
     results: list[Owner | None] = []
@@ -162,7 +164,7 @@ def register_people(
     are created for new identifiers, and existing people are merged as needed.
     """
     unique_sets = [select_unique_identifiers(marks) for marks in mark_sets]
-    owners = _fetch_owners(
+    owners = fetch_owners(
         connection, cipher, {identifier for own_marks in unique_sets for identifier in own_marks}
     )
     person_rows: list[dict[str, Any]] = []
@@ -200,7 +202,9 @@ def register_people(
     }
     stored = {(owner.id, token) for owner in owners.values() for token in owner.name_tokens}
     _flush_rows(connection, _build_name_rows(cipher, names, stored), NAMES)
-    return [owner._replace(group=get_group(owner.group)) for owner in results]
+    return [
+        Owner(owner.id, get_group(owner.group), owner.key, owner.name_tokens) for owner in results
+    ]
 
 
 def select_unique_identifiers(marks: Sequence[str]) -> list[str]:
@@ -208,6 +212,8 @@ def select_unique_identifiers(marks: Sequence[str]) -> list[str]:
 
     An IBAN or an account number precedes a ledger account. A name counts only if it is alone.
     """
+    if len(marks) == 1:
+        return list(marks)
     own_marks = {identifier for identifier in marks if not identifier.startswith(NAME)} or set(
         marks
     )
@@ -433,12 +439,17 @@ def set_legal_hold(
         _flush_rows(connection, [row | {"person": person_id} for person_id in ids], HOLDS)
 
 
-def _fetch_owners(
+def fetch_owners(
     connection: Connection, cipher: IdentifierCipher, marks: Iterable[str]
 ) -> dict[str, Owner]:
+    """Return the owner of each of these unique identifiers that is known."""
     by_token = {cipher.token(identifier): identifier for identifier in marks}
     owners: dict[str, Owner] = {}
-    for batch in batched(by_token):
+    tokens = list(by_token)
+    if len(tokens) >= VALUES_PER_QUERY_MAX:  # an import, in which most identifiers are new
+        results = (connection.scalars(_TOKENS, {"keys": batch}) for batch in batched(by_token))
+        tokens = [token for result in results for token in result]
+    for batch in batched(tokens):
         for token, person, group, key, name in connection.execute(_OWNERS, {"keys": batch}).all():
             owner = owners.setdefault(by_token[token], Owner(person, group, key, set()))
             if name is not None:

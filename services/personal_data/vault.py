@@ -272,9 +272,9 @@ class Vault:
 
     def find_own_ids(self, marks: Iterable[str]) -> list[bytes]:
         """Return the id of each of these unique identifiers that is known, in order."""
-        cipher, mark_sets = self.cipher_for_identifiers, [[mark] for mark in marks]
-        owners = self.keys.read(lambda keys: persons.find_owners(keys, cipher, mark_sets))
-        return [owner.id for owner in owners if owner]
+        cipher, marks = self.cipher_for_identifiers, list(marks)
+        owners = self.keys.read(lambda keys: persons.fetch_owners(keys, cipher, marks))
+        return [owners[mark].id for mark in marks if mark in owners]
 
     def find_linked_ids(self, keys: Collection[bytes | str]) -> account_links.LinkedIds:
         """Return the ids and ledger accounts behind each person id or account identifier."""

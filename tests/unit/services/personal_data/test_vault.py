@@ -73,6 +73,11 @@ def test_erasure_makes_shared_records_unreadable(vault, open_another_vault):
         vault.encrypt([erika], b"too late", "m")
 
 
+def test_large_batch_finds_the_people_who_are_already_known(vault):
+    person = vault.get_or_create_person("iban:1000", "name:erika")
+    assert vault.find_own_ids(f"iban:{number}" for number in range(1_001)) == [person]
+
+
 def test_key_cache_expires_after_five_seconds(vault):
     now_s = [0.0]
     clocked_vault = Vault(vault.keys, lambda: now_s[0])
