@@ -45,12 +45,13 @@ def read_files(url, request, tmp_path):
     """A function that returns the key database's files, without PostgreSQL's write-ahead log."""
 
     def read() -> bytes:
-        folder = tmp_path
+        paths = tmp_path.iterdir()
         if not url.startswith("sqlite"):
             server = request.getfixturevalue("server")
             query = f"select oid from pg_database where datname = 'books_{server.database_count}'"
             folder = server.folder / "data/base" / server.sql(f"checkpoint; {query}")
-        return b"".join(path.read_bytes() for path in folder.iterdir())
+            paths = folder.glob("[0-9]*")  # the tables and indexes
+        return b"".join(path.read_bytes() for path in paths)
 
     return read
 
