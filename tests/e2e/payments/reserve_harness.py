@@ -5,12 +5,14 @@ import random
 import shutil
 from dataclasses import replace
 from datetime import UTC, datetime
+from itertools import count
 from pathlib import Path
 
 import pytest
 
 from localnet.production_reserve import OPERATOR_BIC, create_reserve
 from localnet.waiting import TIMEOUT_S
+from tallystick.common.atomic_files import replace_file
 from tallystick.deploy.sandbox import simulated_rtgs
 from tallystick.deploy.sandbox.simulated_rtgs import SimulatedRtgs, build_reserve_settings
 from tallystick.services.reserve.config import load_config
@@ -32,6 +34,19 @@ def fix_rtgs_time(monkeypatch):
     now = datetime.fromtimestamp(now_ms // 1_000, UTC)
     monkeypatch.setattr("tallystick.services.reserve.rtgs_calendar.to_rtgs_time", lambda *_: now)
     monkeypatch.setattr("tallystick.services.reserve.ledger.TIMEOUT_S", TIMEOUT_S)
+
+
+@pytest.fixture(autouse=True)
+def number_payout_files(monkeypatch):
+    """Make the RTGS execute payouts in the order of sending. It sorts their files by name, and a
+    name is a digest that differs from run to run.
+    """
+    numbers = count()
+
+    def write_numbered_file(path, content, **options):
+        replace_file(path.with_name(f"{next(numbers):06}-{path.name}"), content, **options)
+
+    monkeypatch.setattr("tallystick.services.reserve.folders.replace_file", write_numbered_file)
 
 
 class Crash(BaseException):

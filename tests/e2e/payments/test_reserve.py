@@ -25,11 +25,18 @@ from tallystick.wallet.core.reserve_statement import (
 from tallystick.wallet.core.reserve_steps import STEP_VALID_FOR_MS
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.submission.used_ids import NoOutcome, Word
-from tests.e2e.payments.reserve_harness import ASSET, BANK, Crash, Reserve, fix_rtgs_time
+from tests.e2e.payments.reserve_harness import (
+    ASSET,
+    BANK,
+    Crash,
+    Reserve,
+    fix_rtgs_time,
+    number_payout_files,
+)
 from tests.networks import run_network
 from tests.selection import mark_long_after
 
-__all__ = ["fix_rtgs_time"]
+__all__ = ["fix_rtgs_time", "number_payout_files"]
 
 
 @pytest.fixture(scope="module", params=mark_long_after(["ordinary", "confidential"], 1))
