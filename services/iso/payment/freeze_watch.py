@@ -32,12 +32,10 @@ INTERVAL_S: Final = 0.25
 """Shortest interval between two reads of the freezes."""
 SWEEP_INTERVAL_S: Final = 5.0
 """Shortest interval between two searches for payments while the freezes stay the same."""
-REST_S_PER_MESSAGE: Final = 0.02
-"""How long each open message delays the next search after one that found nothing, unless a freeze
+REST_S_PER_PAYMENT: Final = 0.02
+"""How long each open payment delays the next search after one that found nothing, unless a freeze
 widens or its customer has another payment. No paused payment of a frozen customer resumes.
 """
-
-_OPEN_COUNT: Final = select(func.count()).where(MESSAGES.c.due_ms >= 0)
 
 log = structlog.get_logger("iso")
 
@@ -102,7 +100,7 @@ class FreezeWatch:
     def _search_payments(self, snapshot: ReadSnapshot) -> dict[bytes, set[bytes]]:
         """Return the frozen payments that can still settle, with their freezes."""
         vault, bank = self.restrictions.vault, self.restrictions.bank
-        rest_s = REST_S_PER_MESSAGE * snapshot.connection.scalars(_OPEN_COUNT).one()
+        rest_s = REST_S_PER_PAYMENT * _count_open_payments(snapshot)
         if rest_s > SWEEP_INTERVAL_S:
             links = read_freeze_links(snapshot.connection, vault, self._freezes)
             keys = [link for link in links if isinstance(link, bytes)]
@@ -117,3 +115,10 @@ class FreezeWatch:
         if not (frozen or has_unknown):
             self._rest_until_s = time.monotonic() + rest_s
         return frozen
+
+
+def _count_open_payments(snapshot: ReadSnapshot) -> int:
+    """Return about how many rows a search visits. The staff's pending payments have no message."""
+    conditions = MESSAGES.c.due_ms >= 0, snapshot.tables.waits.c.ended.is_(None)
+    queries = (select(func.count()).where(condition) for condition in conditions)
+    return max(snapshot.connection.scalars(query).one() for query in queries)

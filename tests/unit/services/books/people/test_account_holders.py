@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 import pytest
 from msgspec import structs
-from sqlalchemy import delete, select, update
+from sqlalchemy import delete, update
 
 from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.cli.personal_data import commands
@@ -232,7 +232,7 @@ def test_crowded_gateway_searches_again_when_a_freeze_covers_more(staff, bank, m
     search = Mock(return_value=({}, False))
     monkeypatch.setattr(freeze_watch.customer_freezes, "find_unstopped_payments", search)
     monkeypatch.setattr(freeze_watch, "SWEEP_INTERVAL_S", 0)
-    monkeypatch.setattr(freeze_watch, "_OPEN_COUNT", select(100_000))
+    monkeypatch.setattr(freeze_watch, "_count_open_payments", lambda _: 100_000)
     restrictions = CustomerRestrictions(None, bank.books, bank.vault, ALDER)
     watch = freeze_watch.FreezeWatch(restrictions, None, int)
     frozen, second, other = new_ibans(3)
