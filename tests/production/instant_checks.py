@@ -2,6 +2,7 @@
 
 import re
 import uuid
+from contextlib import contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime
 from itertools import permutations
@@ -158,3 +159,26 @@ def check_sanctions_hits(production):
     wait_until(lambda: list_codes() == ["ACWP", "ACSC"], "the payee's hub has no ACSC")
     wait_until_blocked(bank, blocked_minor + 41_00)
     assert bank.hub.query_status(outgoing) == ("BLCK", "")
+
+
+@contextmanager
+def exempt_own_list(bank):
+    section, setting = "[screening]\n", 'instant_exempt_lists = ["own"]\n'
+    bank.edit_settings(lambda text: text.replace(section, section + setting))
+    try:
+        bank.apply_settings()
+        bank.sign_screening_changes()
+        yield
+    finally:
+        bank.edit_settings(lambda text: text.replace(setting, ""))
+        bank.apply_settings()
+
+
+def check_exempt_customer(bank, other):
+    customer, listed = bank.hub.new_customer(), other.hub.new_customer(bank.listed_name)
+    bank.add_payee(customer.name, bank.settlement_account, customer.iban)
+    outgoing = pay(bank, other, debtor=customer, creditor=listed)
+    assert read_codes(bank, other, outgoing) == "ACSC ACSC"
+    incoming = pay(other, bank, debtor=listed, creditor=customer)
+    assert read_codes(other, bank, incoming) == "ACSC ACSC"
+    bank.hub.wait_for_incoming(incoming)

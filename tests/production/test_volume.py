@@ -5,6 +5,7 @@ The account stays crowded, so this test runs late. Use `-s` to see the costs.
 
 import json
 import os
+import time
 from contextlib import suppress
 from pathlib import Path
 from secrets import token_bytes
@@ -63,6 +64,15 @@ def wait_for_scoring(bank):
     )
 
 
+def measure_idle_cpu_s():
+    return measure_cpu_s(lambda: time.sleep(2), 5)  # the length of a sample
+
+
+def wait_until_idle(idle_s):
+    """Each new hold is screened once more, which no status reports."""
+    wait_until(lambda: measure_idle_cpu_s() < 2 * idle_s, "the banks stay busy", 5 * TIMEOUT_S)
+
+
 def submit_in_batches(client, count, build, expected):
     wallet = client.wallet
     for start in range(0, count, BATCH_SIZE):
@@ -107,7 +117,7 @@ def hold_cents(bank, payee, count):
 
 
 @pytest.mark.parametrize(
-    ("count", "repetitions"), [(2 * FEW, 1), pytest.param(20_000, 5, marks=pytest.mark.long)]
+    ("count", "repetitions"), [(2 * FEW, 1), pytest.param(20_000, 15, marks=pytest.mark.long)]
 )
 def test_crowded_account_blocks_listed_money_and_pays(production, count, repetitions):
     bank, other = production.banks
@@ -130,12 +140,16 @@ def test_crowded_account_blocks_listed_money_and_pays(production, count, repetit
         wait_until(lambda: sum_blocks(fetch_controls()) == expected_minor, "nothing is blocked")
 
     before = fetch_controls()
-    costs_s = []
+    costs_s, idle_s = [], 0
     for added_count in (FEW, count - FEW):
         hold_cents(bank, other, added_count)
         block_cents(bank, added_count)
         wait_for_scoring(bank)
         wait_for_scoring(other)
+        if idle_s:
+            wait_until_idle(idle_s)
+        elif repetitions > 1:
+            idle_s = measure_idle_cpu_s()
         actions = pay, receive_listed_money
         costs_s.append([measure_cpu_s(action, repetitions) for action in actions])
     print(f"CPU seconds to pay and to block, with {FEW} and with {count}: {costs_s}")
