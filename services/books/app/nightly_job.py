@@ -46,19 +46,25 @@ async def run_nightly_job(
     retention: RetentionRun | None,
     now_ms: int,
 ) -> RetentionResult:
-    """Do one night's work. Raises `OperationalError` if the store and its keys do not match."""
+    """Do one night's work. Raises `OperationalError` if a step fails or the keys do not match."""
 
     def limit_step() -> Callable[[], bool]:
         deadline_s = time.monotonic() + STEP_S_MAX
         return lambda: time.monotonic() > deadline_s
 
-    await purge.scrub_keys(books)
+    scrub_error = None
+    try:
+        await purge.scrub_keys(books)
+    except OperationalError as error:  # the other steps do not depend on it
+        scrub_error = error
     if problems := await check_key_consistency(books):
         raise OperationalError(problems[0])
     due_ms = await books.database.read(purge.read_purge_due_ms)
     if due_ms is not None and due_ms <= now_ms:
         await purge.rotate_search_secret(books, kinds, limit_step())
     result = RetentionResult() if retention is None else await retention.run(limit_step())
+    if scrub_error is not None:
+        raise scrub_error
     await books.database.write_durably(set_alert, JOB_ALERT, None)
     return result
 

@@ -214,6 +214,14 @@ async def test_unfinished_purge_does_not_skip_a_later_erasure(bank, monkeypatch,
     assert not purge.has_key_traces(bank.vault)
 
 
+async def test_failed_scrub_is_reported_after_the_other_steps(bank, monkeypatch):
+    monkeypatch.setattr(purge, "scrub_online", Mock(side_effect=OperationalError("disk full")))
+    await advance(bank)
+    with pytest.raises(OperationalError, match="disk full"):
+        await nightly_job.run_nightly_job(bank.books, KINDS, build_run(bank), unix_ms())
+    assert list_known(bank) != [ERIKA, BAKER]
+
+
 async def test_job_starts_once_a_night_and_its_failure_raises_an_alert(bank, monkeypatch):
     monkeypatch.setattr(nightly_job, "tallystick_command", command := Mock(return_value=["false"]))
     for day, hour in (1, 2), (1, 3), (1, 3), (2, 3), (3, 4):
