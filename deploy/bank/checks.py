@@ -86,8 +86,8 @@ from tallystick.services.iso.delivery.local_identity import LocalGateway
 from tallystick.services.iso.directory.store import load_directory
 from tallystick.services.iso.interbank.bank_file import read_bank_file
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
+from tallystick.services.iso.payment.free_capacity import read_free_capacity
 from tallystick.services.iso.payment.payment_lookup import describe_gap
-from tallystick.services.iso.payment.waiting_room import read_waiting_room
 from tallystick.services.runtime.books_config import load_config as load_books
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.control_builder import DELEGATED_ROLES
@@ -278,13 +278,13 @@ class BankChecks:
         bank, account = state.account.participant, bytes.fromhex(self._gateway.account)
         config = load_fraud(self._folder.fraud_config)
         with suppress(OperationalError, Refused):  # `check_screening` reports these
-            room = query_books(
-                config, lambda books: books.run_query(read_waiting_room, bank, account)
+            headroom = query_books(
+                config, lambda books: books.run_query(read_free_capacity, bank, account)
             )
-            if not room.allowance:
+            if not headroom.allowance:
                 message = (
-                    f"The gateway postpones payments. Queued: {room.queued.total():,}. "
-                    f"Free places for held payments: {room.free_holds:,}."
+                    f"The gateway postpones payments. Queued: {headroom.queued.total():,}. "
+                    f"Free places for held payments: {headroom.free_holds:,}."
                 )
                 remedy = "Fund the account, start the fraud service, or review the held payments."
                 yield (SEND,), warning_finding("capacity", message, remedy)

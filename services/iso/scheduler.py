@@ -89,9 +89,9 @@ class Lane(Generic[T]):
 
     def add(self, messages: Mapping[int, T]) -> bool:
         """Queue stored messages. Return False if the queue is full, and they must be read later."""
-        if has_room := len(self.queue) < ACTIVE_MAX:
+        if has_capacity := len(self.queue) < ACTIVE_MAX:
             self.queue |= messages
-        return has_room
+        return has_capacity
 
     def compute_limits(self, now_s: float) -> tuple[int, int]:
         """Return the maximum number of messages in the next batch, and in all active ones."""

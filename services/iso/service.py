@@ -359,7 +359,7 @@ async def _start_intakes(
     instant.offers, instant.ordinary = offers, ordinary
     for intake in (ordinary, instant):
         intake.screen_refused = partial(screening.screen_refused, ledger.wallet.account)
-    ordinary.lacks_room = ledger.capacity.should_refuse
+    ordinary.lacks_capacity = ledger.capacity.should_refuse
     await ordinary.begin()
     return ordinary, instant if config.instant else None
 

@@ -52,7 +52,7 @@ def reconcile_next_day(store: ReserveStore, settings: ReserveSettings) -> bool:
         raise Mismatch(f"The entries in the camt.053 of {day} do not lead to its closing balance.")
     for entry in entries:
         _merge_entry(store, entry)
-        if not store.mark_listed(entry):
+        if not store.mark_entry_listed(entry):
             raise Mismatch(f"The camt.053 of {day} reuses the reference {entry.reference!r}.")
     store.close_day(Closing(day, balance_minor, tuple(page.file_hash for page in pages)))
     return True

@@ -136,7 +136,7 @@ class ReserveStore:
             entry.funder,
         )
 
-    def mark_listed(self, entry: Entry) -> bool:
+    def mark_entry_listed(self, entry: Entry) -> bool:
         """Record that a statement has an entry. Return False if one already had it."""
         update = "UPDATE entries SET is_listed = 1, day = ? WHERE reference = ? AND NOT is_listed"
         return self._execute(update, str(entry.day), entry.reference).rowcount == 1
@@ -228,7 +228,7 @@ class ReserveStore:
                 is_stuck,
             )
 
-    def mark_redeemed(self, withdrawal: Withdrawal) -> None:
+    def mark_withdrawal_redeemed(self, withdrawal: Withdrawal) -> None:
         values = msgpack.encode(withdrawal), withdrawal.position
         update = "UPDATE withdrawals SET content = ?, is_redeemed = 1, turn = 0 WHERE position = ?"
         self._execute(update, *values)

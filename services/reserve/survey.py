@@ -271,7 +271,7 @@ def record_redemption(store: ReserveStore, withdrawal: Withdrawal, lookup: Looku
     if lookup.use is Use.SETTLED:
         withdrawal = withdrawal._replace(redemption_note=lookup.note)
         with store.transaction():
-            store.mark_redeemed(withdrawal)
+            store.mark_withdrawal_redeemed(withdrawal)
     return withdrawal
 
 

@@ -122,7 +122,7 @@ class RetentionRun:
         except (CorruptRecord, CorruptIdentifier):  # also the keys of a store that was lost
             return Obstacle.UNREADABLE
         if reason == Obstacle.NO_RECORDS and not self.is_dry_run:
-            await database.write(self._mark_unused, subject.ids[0])
+            await database.write(self._mark_person_unused, subject.ids[0])
         if reason or subject.ids[:1] != (person,):  # the first id stands for all
             return reason
         if not self.is_dry_run:
@@ -137,7 +137,9 @@ class RetentionRun:
         return None
 
     async def _erase(self, person: PersonId) -> str | None:
-        subject, reason = await self.books.database.write_durably(self._delete_if_expired, person)
+        subject, reason = await self.books.database.write_durably(
+            self._delete_expired_person, person
+        )
         if subject.ids and not reason:
             await asyncio.to_thread(self.books.keys.destroy_keys, subject.ids)
             self._result.erased += 1
@@ -154,12 +156,12 @@ class RetentionRun:
             reason = Obstacle.NO_RECORDS if self.now_ms < since_ms + GRACE_MS else None
         return subject, reason
 
-    def _mark_unused(self, connection: Connection, person: PersonId) -> None:
+    def _mark_person_unused(self, connection: Connection, person: PersonId) -> None:
         lock_jobs(connection)
         if _read_unused_since_ms(connection, person) is None:
             connection.execute(insert(UNUSED), {"person": person, "since_ms": self.now_ms})
 
-    def _delete_if_expired(
+    def _delete_expired_person(
         self, connection: Connection, person: PersonId
     ) -> tuple[DataSubject, str | None]:
         """Repeat every check, because a payment, case or hold may have arrived since."""

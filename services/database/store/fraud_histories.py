@@ -40,7 +40,7 @@ def erase_histories(connection: Connection, people: Collection[bytes]) -> None:
         return
     # A row lists only the recent counterparties.
     counterparties = set(_iter_gateway_counterparties(connection, people))
-    # This waits for a running service's write, and tells its next one to call `remove_erased`.
+    # This waits for a running service's write, and tells its next one to call `remove_erased_rows`.
     count_erasure = update(HISTORY_HEADS).values(erasures=HISTORY_HEADS.c.erasures + 1)
     for history in connection.scalars(count_erasure.returning(HISTORY_HEADS.c.number)).all():
         own_keys = [prefix + person for person in people for prefix in (b"", COUNTERPARTY_PREFIX)]
@@ -51,7 +51,7 @@ def erase_histories(connection: Connection, people: Collection[bytes]) -> None:
             _remove_people(connection, history, row.key, row.activity, people)
 
 
-def remove_erased(
+def remove_erased_rows(
     connection: Connection, history: int, rows: Iterable[tuple[bytes, int, bytes | None]]
 ) -> None:
     """Remove all erased people from rows that were just written from an older copy."""

@@ -16,7 +16,7 @@ from msgspec import Raw, Struct, field
 from sqlalchemy import Connection
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.database.store.fraud_histories import remove_erased
+from tallystick.services.database.store.fraud_histories import remove_erased_rows
 from tallystick.services.database.tables.fraud import SNAPSHOT_FILE, read_last_account_score
 from tallystick.services.fraud.activities import BY_ACCOUNT_SUFFIX
 from tallystick.services.fraud.activity_store.activity_cache import ActivityRow, write_rows
@@ -95,7 +95,7 @@ def _write_batch(
 ) -> None:
     advance_head(connection, head, BEFORE_ALL)
     write_rows(connection, head.number, rows)
-    remove_erased(connection, head.number, rows)
+    remove_erased_rows(connection, head.number, rows)
     write_models(connection, head.number, models)
 
 

@@ -13,7 +13,7 @@ from sqlalchemy import Connection
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.services.database.cursor import last_block_position
 from tallystick.services.database.read_snapshot import Books
-from tallystick.services.database.store.fraud_histories import remove_erased
+from tallystick.services.database.store.fraud_histories import remove_erased_rows
 from tallystick.services.database.tables.fraud import lock_scores
 from tallystick.services.fraud.activity_store.activity_cache import ActivityCache, write_rows
 from tallystick.services.fraud.features import PaymentHistory
@@ -133,7 +133,7 @@ class StoredHistory:
             erasures = heads.advance_head(connection, head, self.head.position)
             write_rows(connection, head.number, rows)
             if erasures != head.erasures:
-                remove_erased(connection, head.number, rows)
+                remove_erased_rows(connection, head.number, rows)
             online_models.write_models(connection, head.number, models)
             self._free_space(connection, head)
             write_results(connection)

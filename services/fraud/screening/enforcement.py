@@ -180,14 +180,16 @@ class HitEnforcement:
             self._screened_position = -1
         if lists is None:
             return False
-        payments, position = await self._books.run_query(self._read_unscreened, bank)
+        payments, position = await self._books.run_query(self._read_unscreened_payments, bank)
         if payments:
             await self._check_payments(bank, payments)
             await self._books.database.write(_keep_requests, payments)
         self._screened_position = position
         return len(payments) == BATCH_SIZE
 
-    def _read_unscreened(self, snapshot: ReadSnapshot, bank: int) -> tuple[list[BankPayment], int]:
+    def _read_unscreened_payments(
+        self, snapshot: ReadSnapshot, bank: int
+    ) -> tuple[list[BankPayment], int]:
         """Return the next batch, and where to continue, which passes other banks' payments."""
         payments = list_pending_payments(snapshot, bank, self._screened_position, BATCH_SIZE)
         is_full = len(payments) == BATCH_SIZE

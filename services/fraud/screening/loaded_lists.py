@@ -158,7 +158,7 @@ class LoadedLists:
             if party.role != REMITTANCE_TEXT
             and (key := self._cache_key(party)) not in self._results
         }
-        for key in await self.workers.find_unmatched(queries, wait_s):
+        for key in await self.workers.find_unmatched_names(queries, wait_s):
             self._results.put(key, ())
 
     async def prefetch_matches(self, *parties: ScreenedParty) -> None:

@@ -60,7 +60,7 @@ class NameWorkers:
         """Return the workers that can take names now."""
         return [worker for worker, blocker in self._blockers.items() if blocker.done()]
 
-    async def find_unmatched(self, queries: Queries, wait_s: float) -> list[bytes]:
+    async def find_unmatched_names(self, queries: Queries, wait_s: float) -> list[bytes]:
         """Return the keys of the names for which a worker has found no match within `wait_s`."""
         workers = self.list_ready()[: len(queries) // NAMES_MIN]
         items, deadline_s = iter(queries.items()), time.monotonic() + wait_s
@@ -82,7 +82,7 @@ class NameWorkers:
         self, worker: ProcessPoolExecutor, queries: Queries, wait_s: float
     ) -> list[bytes]:
         try:
-            search = worker.submit(_find_unmatched, queries, self._threshold)
+            search = worker.submit(_find_unmatched_names, queries, self._threshold)
             async with asyncio.timeout(wait_s):
                 return await asyncio.shield(asyncio.wrap_future(search))
         except TimeoutError:
@@ -103,7 +103,7 @@ def _load_indexes(contents: ListContents) -> None:
     ]
 
 
-def _find_unmatched(queries: Queries, threshold: int) -> list[bytes]:
+def _find_unmatched_names(queries: Queries, threshold: int) -> list[bytes]:
     invariant(bool(_worker_indexes), "a screening process has no lists")
     unmatched = []
     for key, (text, details) in queries.items():

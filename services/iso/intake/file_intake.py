@@ -141,7 +141,7 @@ class Intake:
         self._shared_account = shared_account
         self.is_paused = False
         """Set while the outbox is full."""
-        self.lacks_room: Callable[[Sequence[Message]], bool] = lambda _: False
+        self.lacks_capacity: Callable[[Sequence[Message]], bool] = lambda _: False
         """Returns whether a request's payments would wait for places under the ledger's caps."""
         self.screen_refused: Callable[[Iterable[bytes]], Awaitable[None]] | None = None
         """Receives the content of a refused file or request before its rejection is reported."""
@@ -170,7 +170,7 @@ class Intake:
         """Validate and store the messages of an HTTP request, together with concurrent ones.
 
         Raises:
-            Refused: `is_overloaded` or `lacks_room`, and a small request has only new payments.
+            Refused: `is_overloaded` or `lacks_capacity`, and a small request has only new payments.
         """
         if len(body) > SMALL_FILE_BYTES_MAX:
             result = await self.ingest_file([body], is_request=True, traceparent=traceparent)
@@ -223,7 +223,7 @@ class Intake:
             if upload.is_request
             and not any(message.faults for message in messages)
             and all(is_payment_message(message) or is_summary(message) for message in messages)
-            and (upload.is_overloaded or self.lacks_room(messages))
+            and (upload.is_overloaded or self.lacks_capacity(messages))
         }
         if not keys:
             return {}

@@ -19,7 +19,7 @@ from tallystick.services.database.queries.reserved_funds import held_for_review_
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES
 from tallystick.services.database.tables.ledger import id_suffix
-from tallystick.services.iso.payment.waiting_room import HoldCounter, find_ordered_ids
+from tallystick.services.iso.payment.free_capacity import HoldCounter, find_ordered_ids
 
 POLLED_HOLDS_MAX: Final = 1_000
 """The number of holds up to which no lookup is deferred."""

@@ -2,7 +2,7 @@
 
 Places are taken in the transaction that stores the signed payments, under a row lock that all
 instances share. That row has the number of payments that are certain to fit, so most batches cost
-one statement, and only the others count the `WaitingRoom` again. The row also lists the payments in
+one statement, and only the others count the `FreeCapacity` again. The row also lists the payments in
 flight, so that a count visits no held one. Instant payments never wait on the ledger, and need no
 place.
 """
@@ -25,13 +25,13 @@ from tallystick.services.iso.messages.message_ids import is_payment_message
 from tallystick.services.iso.messages.payment_status import PENDING, Verdict
 from tallystick.services.iso.messages.queue_terms import get_priority
 from tallystick.services.iso.payment.amounts import get_currency
-from tallystick.services.iso.payment.routed_payment import RoutedPayment
-from tallystick.services.iso.payment.waiting_room import (
+from tallystick.services.iso.payment.free_capacity import (
+    FreeCapacity,
     HoldCounter,
-    WaitingRoom,
     find_in_flight,
-    read_waiting_room,
+    read_free_capacity,
 )
+from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.services.iso.store.message_numbers import list_row_numbers
 from tallystick.services.sql.connections import require_primary
 
@@ -95,8 +95,10 @@ class WaitingCapacity:
         payments = [payment for group in groups for payment in group]
         if not (self.is_full() and payments):
             return set()
-        room = await self.books.run_query(read_waiting_room, self.bank, self.account, self._holds)
-        postponed = self._record_shortage(room, payments)
+        headroom = await self.books.run_query(
+            read_free_capacity, self.bank, self.account, self._holds
+        )
+        postponed = self._record_shortage(headroom, payments)
         for group in groups:
             group[:] = [payment for payment in group if payment.row.number not in postponed]
         return postponed
@@ -111,10 +113,10 @@ class WaitingCapacity:
         if connection.execute(_TAKE, {**payer, **period, **places}).rowcount:
             return set()
         connection.execute(_LOCK, payer)
-        room, in_flight = self._count_places(self.books.open_snapshot(connection))
-        excess = _find_excess(room, payments)
+        headroom, in_flight = self._count_places(self.books.open_snapshot(connection))
+        excess = _find_excess(headroom, payments)
         in_flight += list_row_numbers(numbers - excess)
-        values = {"payments": room.allowance, "in_flight": _join_numbers(in_flight)}
+        values = {"payments": headroom.allowance, "in_flight": _join_numbers(in_flight)}
         connection.execute(_SET, {**payer, **values, "counted_ms": now_ms})
         return excess
 
@@ -123,27 +125,29 @@ class WaitingCapacity:
         while True:
             await asyncio.sleep(POLL_S)
             with require_primary():
-                room, _ = await self.books.run_query(self._count_places)
+                headroom, _ = await self.books.run_query(self._count_places)
             is_in_time = self.now_ms() - started_ms < WAIT_MS_MAX
-            if any(map(room.admit, payments)):
+            if any(map(headroom.admit, payments)):
                 return is_in_time
-            room.in_flight = 0
-            if len(self._record_shortage(room, payments)) == len(payments) or not is_in_time:
+            headroom.in_flight = 0
+            if len(self._record_shortage(headroom, payments)) == len(payments) or not is_in_time:
                 return False
 
-    def _count_places(self, snapshot: ReadSnapshot) -> tuple[WaitingRoom, list[int]]:
+    def _count_places(self, snapshot: ReadSnapshot) -> tuple[FreeCapacity, list[int]]:
         """Return the free places, and the row numbers of the payments in flight."""
         query = select(ALLOWANCES.c.in_flight).filter_by(account=self.account)
         listed = snapshot.connection.scalar(query)
         numbers = None if listed is None else set(map(int, listed.split()))
         in_flight = find_in_flight(snapshot, self.account, numbers)
-        room = read_waiting_room(snapshot, self.bank, self.account, self._holds)
-        room.in_flight = len(in_flight)
-        return room, in_flight
+        headroom = read_free_capacity(snapshot, self.bank, self.account, self._holds)
+        headroom.in_flight = len(in_flight)
+        return headroom, in_flight
 
-    def _record_shortage(self, room: WaitingRoom, payments: Sequence[RoutedPayment]) -> set[int]:
+    def _record_shortage(
+        self, headroom: FreeCapacity, payments: Sequence[RoutedPayment]
+    ) -> set[int]:
         """Return the payments that do not fit, and remember if waiting payments are the cause."""
-        is_full, excess = not room.allowance, _find_excess(room, payments)
+        is_full, excess = not headroom.allowance, _find_excess(headroom, payments)
         if not is_full:
             self._full_until_s = -math.inf
             self._refused_until_s.clear()
@@ -167,6 +171,6 @@ def _needs_place(payment: RoutedPayment) -> bool:
     return not payment.needs_approval and bool(payment.terms.may_hold or payment.terms.queue)
 
 
-def _find_excess(room: WaitingRoom, payments: Sequence[RoutedPayment]) -> set[int]:
+def _find_excess(headroom: FreeCapacity, payments: Sequence[RoutedPayment]) -> set[int]:
     candidates = filter(_needs_place, payments)
-    return {payment.row.number for payment in candidates if not room.admit(payment)}
+    return {payment.row.number for payment in candidates if not headroom.admit(payment)}

@@ -25,8 +25,8 @@ from tallystick.network.wire.transactions import Priority
 from tallystick.network.wire.transactions.queues import BusinessDay, date_to_number
 from tallystick.services.iso.messages.queue_terms import QueueTerms
 from tallystick.services.iso.payment import waiting_capacity
+from tallystick.services.iso.payment.free_capacity import FreeCapacity
 from tallystick.services.iso.payment.payment_signer import SigningTerms
-from tallystick.services.iso.payment.waiting_room import WaitingRoom
 from tallystick.services.iso.reports.account_reports import ReportFile
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.keys.signers import LocalSigner
@@ -140,7 +140,7 @@ async def test_full_queue_rejects_payment_until_recall_frees_slot(net, gateway_d
         await signer.wallet.submit_many(payments, wait="ordered")
         queued = Counter(USD=len(payments))
         monkeypatch.setattr(
-            waiting_capacity, "read_waiting_room", lambda *_: WaitingRoom(1_000, queued)
+            waiting_capacity, "read_free_capacity", lambda *_: FreeCapacity(1_000, queued)
         )
         assert await gateway.answers(usd_order(last)) == ["PDNG"]
         assert "queued until" not in gateway.responses[0]  # It is postponed.

@@ -63,7 +63,7 @@ async def test_five_times_the_capacity_keeps_the_rate_and_costs_one_read(gateway
 
 
 async def test_cap_on_waiting_payments_refuses_new_requests_but_no_file_or_resend(gateway):
-    gateway.intake.lacks_room = lambda _: True
+    gateway.intake.lacks_capacity = lambda _: True
     (text,) = map(payment_xml, make_uetrs(1))
     with pytest.raises(Refused, match="overloaded"):
         await post(gateway, text)

@@ -14,11 +14,11 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions import Priority
 from tallystick.services.database.tables.gateway import ALLOWANCES, ANSWERS, MESSAGES
 from tallystick.services.iso.messages.queue_terms import QueueTerms
-from tallystick.services.iso.payment import held_rechecks, waiting_capacity, waiting_room
+from tallystick.services.iso.payment import free_capacity, held_rechecks, waiting_capacity
+from tallystick.services.iso.payment.free_capacity import FreeCapacity
 from tallystick.services.iso.payment.payment_signer import SigningTerms
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.services.iso.payment.waiting_capacity import WaitingCapacity
-from tallystick.services.iso.payment.waiting_room import WaitingRoom
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.message_numbers import list_row_numbers
 from tallystick.services.iso.worker import CLAIM_MS
@@ -46,10 +46,10 @@ def route(order, row=None, may_hold=True, queue=None):
 def test_queue_keeps_a_reserve_for_urgent_and_funded_payments(
     queued, balance_minor, priority, earliest_ms, admitted
 ):
-    room = WaitingRoom(100_000, Counter(queued), Counter(USD=balance_minor), in_flight=5)
+    headroom = FreeCapacity(100_000, Counter(queued), Counter(USD=balance_minor), in_flight=5)
     payment = route(make_order(ERIKA, 1), queue=QueueTerms(0, earliest_ms, priority, True))
-    assert room.allowance <= admitted
-    assert sum(room.admit(payment) for _ in range(1_000)) == admitted
+    assert headroom.allowance <= admitted
+    assert sum(headroom.admit(payment) for _ in range(1_000)) == admitted
 
 
 async def test_instances_share_the_places_of_held_payments_and_those_in_flight(
@@ -66,8 +66,8 @@ async def test_instances_share_the_places_of_held_payments_and_those_in_flight(
         assert {outcome.status for outcome in bank.ledger.seal(*raws)} == {Status.HELD}
         await bank.catch_up()
 
-    monkeypatch.setattr(waiting_room, "RESERVE", bounds.WAITING_MAX - 5)
-    monkeypatch.setattr(waiting_room, "get_pooled_holds_max", lambda _: bounds.WAITING_MAX)
+    monkeypatch.setattr(free_capacity, "RESERVE", bounds.WAITING_MAX - 5)
+    monkeypatch.setattr(free_capacity, "get_pooled_holds_max", lambda _: bounds.WAITING_MAX)
     monkeypatch.setattr(waiting_capacity, "POLL_S", 0)
     monkeypatch.setattr(waiting_capacity, "SHORTAGE_S", 3_600)
     async with open_hub_bank(database, tmp_path) as bank:
@@ -95,7 +95,7 @@ async def test_instances_share_the_places_of_held_payments_and_those_in_flight(
         assert await first.remove_postponed_payments([group]) == {late[0].row.number}
         assert group == [instant]
 
-        monkeypatch.setattr(waiting_room, "RESERVE", bounds.WAITING_MAX - 6)
+        monkeypatch.setattr(free_capacity, "RESERVE", bounds.WAITING_MAX - 6)
         assert not await first.remove_postponed_payments([late])
         assert not first.should_refuse(messages)
         assert await database.write(sign, first, payments[7:]) == late
@@ -129,7 +129,7 @@ async def bank(database, tmp_path):
 async def test_payment_with_a_withheld_rejection_takes_no_place(bank):
     numbers = list_row_numbers(bank.numbers)
     for listed in None, numbers:
-        query = waiting_room.find_in_flight, bank.settlement.account, listed
+        query = free_capacity.find_in_flight, bank.settlement.account, listed
         assert await bank.books.run_query(*query) == numbers[2:]
 
 
@@ -182,15 +182,15 @@ async def test_lookups_are_deferred_each_second_while_holds_are_many_and_after_a
     with pytest.raises(asyncio.CancelledError):
         await held_rechecks.HeldRechecks(books, b"account", Mock()).run()
     assert times_s == list(range(3 * interval_s, 5 * interval_s))
-    assert books.run_query.await_args.args[0].__self__ == waiting_room.HoldCounter(b"account")
+    assert books.run_query.await_args.args[0].__self__ == free_capacity.HoldCounter(b"account")
 
 
 @pytest.mark.parametrize(
     ("free_holds", "queued", "warnings"), [(101, 899, 0), (100, 0, 1), (1_000, 900, 1)]
 )
 def test_bank_check_warns_near_a_cap(monkeypatch, free_holds, queued, warnings):
-    room = WaitingRoom(free_holds, Counter(USD=queued))
+    headroom = FreeCapacity(free_holds, Counter(USD=queued))
     monkeypatch.setattr(checks, "load_fraud", Mock())
-    monkeypatch.setattr(checks, "query_books", lambda *_: room)
+    monkeypatch.setattr(checks, "query_books", lambda *_: headroom)
     results = checks.BankChecks.check_capacity(Mock(_gateway=Mock(account="00")))
     assert [finding.subject for _, finding in results] == ["capacity"] * warnings

@@ -10,7 +10,7 @@ from tallystick.services.compliance.cases.unlisted_hits import NO_MESSAGE, Credi
 from tallystick.services.compliance.screening.hits import BlockedPayment
 from tallystick.services.fraud.screening import incoming_payments, pending_sweep
 from tallystick.services.fraud.screening.pending_sweep import search_pending_hits
-from tallystick.services.iso.payment.waiting_room import HoldCounter, read_waiting_room
+from tallystick.services.iso.payment.free_capacity import HoldCounter, read_free_capacity
 from tests.books.ledgers import ALDER
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
 from tests.unit.services.books.web.outgoing_hits import (
@@ -86,8 +86,8 @@ def test_sweep_and_recount_visit_no_earlier_hold(gateway, monkeypatch):
         driver, steps = snapshot.connection.connection.driver_connection, []
         driver.set_progress_handler(lambda: steps.append(None), 1)
         search_pending_hits(snapshot, ALDER, search)
-        read_waiting_room(snapshot, ALDER, payer.account, counter)
-        gateway.bank.enforcement._read_unscreened(snapshot, ALDER)
+        read_free_capacity(snapshot, ALDER, payer.account, counter)
+        gateway.bank.enforcement._read_unscreened_payments(snapshot, ALDER)
         driver.set_progress_handler(None, 0)
         return holds, len(steps)
 

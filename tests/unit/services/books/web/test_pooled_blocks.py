@@ -18,7 +18,7 @@ from tallystick.services.compliance.restrictions import find_active_restrictions
 from tallystick.services.compliance.screening.stopped_payments import update_payment
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.screening.enforcement import VALID_MS
-from tallystick.services.iso.payment import waiting_room
+from tallystick.services.iso.payment import free_capacity
 from tests.books.ledgers import ALDER
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
 from tests.unit.services.books.web.outgoing_hits import (
@@ -244,10 +244,10 @@ def test_reading_freezes_or_one_block_visits_no_other_block(gateway):
 def test_blocked_money_funds_no_payment_near_the_queues_cap(gateway, monkeypatch):
     def read_funds_minor():
         gateway.harness.index_new_blocks()
-        query = waiting_room.read_waiting_room, ALDER, gateway.account.account
+        query = free_capacity.read_free_capacity, ALDER, gateway.account.account
         return gateway.run(gateway.harness.books.run_query(*query)).balances_minor["USD"]
 
-    monkeypatch.setattr(waiting_room, "RESERVE", bounds.QUEUE_PAYMENTS_MAX)
+    monkeypatch.setattr(free_capacity, "RESERVE", bounds.QUEUE_PAYMENTS_MAX)
     gateway.scenario.seal("queued", prepare_payment(gateway, "Henrike Aldous", 99_00))
     before_minor = read_funds_minor()
     block_cents(gateway, gateway.account, [(200).to_bytes(32)])

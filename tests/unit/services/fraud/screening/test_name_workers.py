@@ -57,4 +57,4 @@ async def test_worker_follows_the_lists_and_its_death_clears_no_name(
 
 def test_worker_whose_lists_failed_to_load_reports_nothing():
     with pytest.raises(InvariantError):
-        name_workers._find_unmatched({b"key": ("Oskel Varnik", NO_DETAILS)}, 80)
+        name_workers._find_unmatched_names({b"key": ("Oskel Varnik", NO_DETAILS)}, 80)

@@ -32,7 +32,7 @@ RESERVE: Final = 100
 
 
 @dataclass(slots=True)
-class WaitingRoom:
+class FreeCapacity:
     """The free places under the caps."""
 
     free_holds: int
@@ -56,7 +56,7 @@ class WaitingRoom:
         if payment.terms.may_hold and self.in_flight + reserve >= self.free_holds:
             return False
         if queue is not None:
-            # A payment that should settle at once needs its place only while it is in flight.
+            # A payment that should settle immediately needs its place only while it is in flight.
             is_funded = not queue.earliest_ms and payment.amount.minor <= self.balances_minor[asset]
             needed = self.in_flight if is_funded else self.in_flight + reserve
             if needed >= self._count_free_in_queue(self.queued[asset]):
@@ -112,25 +112,25 @@ class HoldCounter:
         return hold_count
 
 
-def read_waiting_room(
+def read_free_capacity(
     snapshot: ReadSnapshot, bank: int, account: bytes, counter: HoldCounter | None = None
-) -> WaitingRoom:
+) -> FreeCapacity:
     """Return the places that the books show as free, without the payments in flight."""
     connection, queued = snapshot.connection, snapshot.tables.queues.queued.c
     holds_max = bounds.WAITING_MAX
     if is_pooled := account in list_pooled_accounts(snapshot, bank):
         holds_max = get_pooled_holds_max(read_level(snapshot))
-    room = WaitingRoom(holds_max - (counter or HoldCounter(account)).count_holds(snapshot))
+    headroom = FreeCapacity(holds_max - (counter or HoldCounter(account)).count_holds(snapshot))
     if is_pooled:  # Other accounts cannot queue.
         queues = select(queued.asset, func.count()).where(queued.bank == bank)
         for asset, length in connection.execute(queues.group_by(queued.asset)):
-            room.queued[asset] = length
-    if room.queued and room.allowance < RESERVE:
+            headroom.queued[asset] = length
+    if headroom.queued and headroom.allowance < RESERVE:
         for balance in read_balances(snapshot, Viewer("gateway", participant=bank), account):
-            room.balances_minor[balance.asset.code] = balance.balance_minor
+            headroom.balances_minor[balance.asset.code] = balance.balance_minor
         for group in sum_restrictions(connection, snapshot.tables, account):
-            room.balances_minor[group.asset] -= group.amount_minor
-    return room
+            headroom.balances_minor[group.asset] -= group.amount_minor
+    return headroom
 
 
 def find_in_flight(
