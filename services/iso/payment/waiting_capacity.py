@@ -2,9 +2,9 @@
 
 Places are taken in the transaction that stores the signed payments, under a row lock that all
 instances share. That row has the number of payments that are certain to fit, so most batches cost
-one statement, and only the others count the `FreeCapacity` again. The row also lists the payments in
-flight, so that a count visits no held one. Instant payments never wait on the ledger, and need no
-place.
+one statement, and only the others count the `FreeCapacity` again. The row also lists the payments
+in flight, so that a count visits no held one. Instant payments never wait on the ledger, and need
+no place.
 """
 
 import asyncio

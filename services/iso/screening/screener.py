@@ -118,7 +118,9 @@ class MessageScreening:
 
     async def report_unpaid(self, payer: bytes, ids: Collection[bytes]) -> None:
         """Put these failed payments into the cases of their hits, unless they are there."""
-        if ids and await self._database.read(find_unreported_hits, payer, ids):
+        if not ids:
+            return
+        if await self._database.read(find_unreported_hits, payer, ids):
             await self._database.write_durably(
                 report_unpaid_payments, self._vault, self._bank, payer, ids, unix_ms()
             )
