@@ -12,7 +12,7 @@ from localnet.errors import ScriptError
 from localnet.production import CENTRAL_BANK, ProductionNetwork
 from localnet.waiting import wait_until_async
 from tallystick.common.atomic_files import create_private_file
-from tallystick.common.errors import require_present
+from tallystick.common.errors import OperationalError, require_present
 from tallystick.deploy.bank.layout import SETTINGS_FILE, BankFolder
 from tallystick.deploy.founding.party_folder import PartyFolder
 from tallystick.deploy.sandbox import founding
@@ -93,4 +93,5 @@ async def _issue_credits(config: ReserveConfig) -> None:
             await worker.advance(survey)
             return not survey.position.unissued_minor
 
-        await wait_until_async(advance, "the credits were not issued", ignoring=WalletError)
+        lag_errors = WalletError, OperationalError  # the service also repeats its pass after these
+        await wait_until_async(advance, "the credits were not issued", ignoring=lag_errors)
