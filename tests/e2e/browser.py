@@ -1,12 +1,12 @@
 """Helpers for tests in a real browser: accessibility checks, and a wallet extension's stand-in."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 from eth_account import Account
-from playwright.sync_api import Browser, Page, expect, sync_playwright
+from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_playwright
 
 from localnet.waiting import TIMEOUT_S
 from tests.verifier.conftest import chromium
@@ -28,6 +28,20 @@ CHROMIUM_OPTIONS = (
 PHONE = {"width": 320, "height": 640}
 DESKTOP = {"width": 1280, "height": 900}
 
+
+def _extend_timeout(new_page: Callable[..., Page]) -> Callable[..., Page]:
+    """Give each new tab `TIMEOUT_S` for an action. Playwright has no global setting for that."""
+
+    def open_tab(owner, **options) -> Page:
+        tab = new_page(owner, **options)
+        tab.set_default_timeout(1_000 * TIMEOUT_S)
+        return tab
+
+    return open_tab
+
+
+Browser.new_page = _extend_timeout(Browser.new_page)
+BrowserContext.new_page = _extend_timeout(BrowserContext.new_page)
 expect.set_options(timeout=1_000 * TIMEOUT_S)
 
 

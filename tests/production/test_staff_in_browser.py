@@ -24,7 +24,6 @@ class Desk:
 
     def __init__(self, tab, person, screenshots):
         self.tab, self.person, self.screenshots = tab, person, screenshots
-        tab.set_default_timeout(60_000)
         tab.goto(person.bank.party.get_endpoint(BOOKS)[0])
         tab.fill("#token", person.token)
         self.press("Sign in")

@@ -10,7 +10,6 @@ from pathlib import Path
 from aiohttp import web
 from playwright.sync_api import Browser, Page, Response, expect
 
-from localnet.waiting import TIMEOUT_S
 from tallystick.services.books.web.request_context import WEB_DEPENDENCIES
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.keys import keystore
@@ -148,7 +147,6 @@ def sign_in(
             if not request.url.startswith(address):
                 problems.append(f"{tab.url} requests {request.url}")
 
-        tab.set_default_timeout(1_000 * TIMEOUT_S)
         tab.on("console", on_console)
         tab.on("request", on_request)
         tab.on("pageerror", lambda error: problems.append(f"{tab.url}: {error}"))
