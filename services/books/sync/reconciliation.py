@@ -25,7 +25,7 @@ from tallystick.services.books.sync.alerts import (
 )
 from tallystick.services.books.sync.node_client import NodeRequestError, ProvenBalances
 from tallystick.services.books.sync.progress import record_reconciled_height
-from tallystick.services.database.queries.account_history import read_balances
+from tallystick.services.database.queries.account_history import read_balance_amounts
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.shard_access import find_foreign_bank
 from tallystick.services.database.visibility import Viewer
@@ -146,13 +146,9 @@ class BalanceReconciler:
         proof = await self._proofs.account(account)
         await self._books.wait_for(proof.height)
         indexed_balances = await self._books.run_query(
-            read_balances, _FULL_ACCESS_VIEWER, account, proof.height
+            read_balance_amounts, _FULL_ACCESS_VIEWER, account, proof.height
         )
-        indexed_amounts = {
-            balance.asset.code: balance.balance_minor
-            for balance in indexed_balances
-            if balance.balance_minor
-        }
+        indexed_amounts = {code: amount for code, amount in indexed_balances.items() if amount}
         certified_amounts = {code: amount for code, amount in proof.minor.items() if amount}
         subject = account.hex()
         now_ms = self._now_ms()

@@ -78,6 +78,21 @@ def read_balances(
     )
 
 
+def read_balance_amounts(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, at: int
+) -> dict[str, int]:
+    """Return the minor units of `read_balances` by asset code, without summing pending payments."""
+    account_number = require_readable_account(snapshot, viewer, account)
+    height = resolve_height(snapshot, at)
+    require_known_state(snapshot, height)
+    position = last_block_position(height)
+    assets = assets_by_number(snapshot, list_assets_with_entries(snapshot, account_number))
+    return {
+        asset.code: fetch_running_totals(snapshot, account_number, number, position).balance_minor
+        for number, asset in assets.items()
+    }
+
+
 def history(
     snapshot: ReadSnapshot, viewer: Viewer, account: bytes, payment_query: PaymentQuery
 ) -> Page[Line]:
