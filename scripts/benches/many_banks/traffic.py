@@ -44,6 +44,8 @@ from tallystick.services.iso.interbank.gateway_descriptor import decode_descript
 DELAYS_S = (0.01, 0.05)
 """The range of the stand-ins' response times. The first has the mean."""
 SLOW_S = 3.0
+FAULTY_INTERVAL = 20
+"""A faulty bank also gets every such payment, so that a short run cannot miss it."""
 RETRY_S = 1.0
 """The gateway's `Retry-After`."""
 OUTBOX_PAUSE_S = 0.5
@@ -75,6 +77,7 @@ class Load:
 class _Run:
     load: Load
     latencies_s: list[float] = field(default_factory=list)
+    submitted: int = 0
     refused: int = 0
     timed_out: int = 0
 
@@ -181,6 +184,9 @@ class Traffic:
     async def _pay(self, run: _Run, pool: ConnectionPool) -> bool:
         """Pay a random stand-in, and return whether the gateway accepted the request."""
         index, started_s = self._rng.randrange(run.load.banks), time.monotonic()
+        if run.load.fault and not run.submitted % FAULTY_INTERVAL:
+            index = 0
+        run.submitted += 1
         template = self._take_message()
         status = await self._hub.pay(pool, self._address_message(template, index, run.load))
         is_measured = index > 0 or not run.load.fault

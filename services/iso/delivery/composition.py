@@ -13,6 +13,7 @@ from pathlib import Path
 
 import structlog
 
+from tallystick.common.background_tasks import cancel_and_wait, start_background_task
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.services.database.read_snapshot import Books
@@ -75,7 +76,12 @@ async def open_descriptor_store(
     except WalletError as error:
         raise OperationalError(str(error)) from None
     async with wallet:
-        yield DescriptorStore(books.database, wallet.digester, LedgerRootKeys(wallet))
+        roots = LedgerRootKeys(wallet)
+        refresher = start_background_task(roots.refresh_used_keys(), "root keys")
+        try:
+            yield DescriptorStore(books.database, wallet.digester, roots)
+        finally:
+            await cancel_and_wait(refresher)
 
 
 @asynccontextmanager

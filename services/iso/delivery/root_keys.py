@@ -1,7 +1,9 @@
 """Looks up the current keys of a bank's root account, which authorize its gateway descriptor."""
 
+import asyncio
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, NamedTuple, Protocol
 
 from tallystick.common.errors import OperationalError
@@ -15,6 +17,8 @@ ROOT_KEYS_CACHE_S: Final = 60.0
 """Cache lifetime. A descriptor may remain valid for this long after its signing keys are
 replaced.
 """
+REFRESH_AGE_S: Final = 45.0
+"""The age from which a use of cached keys has them read again in the background."""
 
 
 class RootKeys(NamedTuple):
@@ -64,11 +68,33 @@ class LedgerRootKeys:
         self._wallet = wallet
         self._clock_s = clock_s
         self._cache: dict[int, tuple[float, RootKeys]] = {}
+        self._due_banks = set[int]()
+        self._has_due_banks = asyncio.Event()
 
     async def fetch_root_keys(self, bank: int) -> RootKeys:
         read_s, keys = self._cache.get(bank, (float("-inf"), None))
-        if keys is not None and self._clock_s() - read_s < ROOT_KEYS_CACHE_S:
-            return keys
+        age_s = self._clock_s() - read_s
+        if keys is None or age_s >= ROOT_KEYS_CACHE_S:
+            return await self._query_validators(bank)
+        if age_s >= REFRESH_AGE_S:
+            self._due_banks.add(bank)
+            self._has_due_banks.set()
+        return keys
+
+    async def refresh_used_keys(self) -> None:
+        """Read the keys that are about to expire, one bank at a time, until cancelled.
+
+        Each query connects to every validator, so thirty concurrent ones would stall payments.
+        """
+        while True:
+            await self._has_due_banks.wait()
+            self._has_due_banks.clear()
+            for bank in sorted(self._due_banks):
+                with suppress(OperationalError, Refused):  # callers get it once the keys expire
+                    await self._query_validators(bank)
+                self._due_banks.remove(bank)
+
+    async def _query_validators(self, bank: int) -> RootKeys:
         try:
             if await self._wallet.find_bank(bank) is None:
                 raise Refused(RejectReason.BAD_FIELD, f"the network has no bank {bank}")
