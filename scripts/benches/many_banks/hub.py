@@ -14,6 +14,8 @@ from tallystick.network.transport.https_client import pinned_tls_context
 from tallystick.services.iso.delivery.outbox import BATCH_MAX
 
 SETTLED, PENDING, REFUSED = "ACSC", "PDNG", "429"
+RETRY_S = 1.0
+"""The gateway's `Retry-After`."""
 _UETR = re.compile("UETR>([0-9a-f-]{36})<")
 _STATUS = re.compile("<TxSts>(....)<")
 
@@ -61,6 +63,10 @@ class Hub:
             gateway, connection = await pool.get()
         request = gateway.build_request("POST /v1/iso20022", message.encode())
         code, body = await connection.send(request)
+        may_be_accepted = code == 503
+        while may_be_accepted and code in (429, 503):
+            await asyncio.sleep(RETRY_S)
+            code, body = await connection.send(request)
         pool.put_nowait((gateway, connection))
         if code == 429:
             del self._expected["out", uetr], self._expected["booked", uetr]

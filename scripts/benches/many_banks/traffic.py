@@ -17,7 +17,7 @@ from msgspec import structs
 from benches import screened_network
 from benches.end_to_end import AMOUNT_MINOR, send_at_rate
 from benches.many_banks.cpu_limits import limit_cpu
-from benches.many_banks.hub import REFUSED, SETTLED, Hub, open_pool, read_uetr
+from benches.many_banks.hub import REFUSED, RETRY_S, SETTLED, Hub, open_pool, read_uetr
 from benches.many_banks.real_bank import NAME, RealBank
 from benches.many_banks.stand_in import StandIn
 from benches.measurement import percentile, run_concurrently
@@ -46,8 +46,6 @@ DELAYS_S = (0.01, 0.05)
 SLOW_S = 3.0
 FAULTY_INTERVAL = 20
 """A faulty bank also gets every such payment, so that a short run cannot miss it."""
-RETRY_S = 1.0
-"""The gateway's `Retry-After`."""
 OUTBOX_PAUSE_S = 0.5
 """The hub's pause between two fetches while it expects no incoming payment."""
 
