@@ -6,7 +6,8 @@ history. Its settings contain absolute paths and ports, so every copy runs in th
 
 import json
 import signal
-from collections.abc import Iterable, Iterator
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -14,31 +15,45 @@ from functools import partial
 from pathlib import Path
 
 from benches.bank_age.population import AGED, FORMER_PEER, PEER
+from benches.bank_age.stores import run_on_stores
 from benches.ledger_age.usage import Usage, kill_process_tree, measure_command, read_tree_memory_mb
 from localnet.consortium import Consortium, Party
 from localnet.errors import ScriptError
-from localnet.network import COMMAND_TIMEOUT_S, ChildProcess, http_get, tallystick_command
+from localnet.network import COMMAND_TIMEOUT_S, ChildProcess, http_get, tail_log, tallystick_command
 from localnet.production import CENTRAL_BANK
 from localnet.production_bank import ProductionBank
+from localnet.releases import release_command
 from localnet.root_key_safe import RootKeySafe
-from localnet.waiting import wait_until
-from tallystick.common.errors import require_present
+from localnet.waiting import wait_until, wait_until_async
+from tallystick.common.errors import OperationalError, require_present
 from tallystick.deploy.bank.layout import BankFolder
 from tallystick.deploy.bank.services import BOOKS, FRAUD, GATEWAY, BankService, list_services
 from tallystick.deploy.sandbox.founding import ASSETS
+from tallystick.deploy.settings_edits import apply_edits
 from tallystick.deploy.systemd.service_requirements import BOOKS_MEMORY_MB, FRAUD_MEMORY_MB
+from tallystick.network.wire.errors import Refused
+from tallystick.services.database.read_snapshot import Books
 from tallystick.services.iso.config import load_config as load_gateway
+from tallystick.wallet.keys.signers import LocalSigner
 
 SERVICES = BOOKS, FRAUD, GATEWAY
 MEMORY_MB_MAX = {BOOKS: BOOKS_MEMORY_MB, FRAUD: FRAUD_MEMORY_MB, GATEWAY: BOOKS_MEMORY_MB}
 FUNDS = "5000000.00"
-POLL_S = 0.5
+POLL_S = 1.0
 _EXIT_WARNINGS = 3
 
 
-def found_network(folder: Path) -> None:
+class _FoundedBank(ProductionBank):
+    def render_settings(self, values: Mapping[str, object], lists: Mapping[str, Path]) -> str:
+        """Omit for an earlier release the control that it lacks."""
+        text = super().render_settings(values, lists)
+        is_current = self.party.python == sys.executable
+        return text if is_current else apply_edits(text, {"safe_refunds": None})
+
+
+def found_network(folder: Path, python: str) -> None:
     """Create a stopped network in which two funded banks have every control on."""
-    consortium = Consortium(folder)
+    consortium = Consortium(folder, python=python)
     safes = {
         name: RootKeySafe(folder / "ceremony" / name, folder / "offline" / name)
         for name in (AGED, PEER)
@@ -48,12 +63,15 @@ def found_network(folder: Path) -> None:
     limits = [{"code": code, "per_payment": "10000.00", "per_day": FUNDS} for code in ASSETS]
     try:
         consortium.found([CENTRAL_BANK], [CENTRAL_BANK], 1, charter, (AGED, PEER, FORMER_PEER))
-        banks = [ProductionBank(consortium.parties[name], safe) for name, safe in safes.items()]
+        banks = [_FoundedBank(consortium.parties[name], safe) for name, safe in safes.items()]
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda bank: bank.set_up({"asset": limits}, {}), banks))
         former_peer = consortium.parties[FORMER_PEER].root_accounts[FORMER_PEER]
         for account in former_peer, *(f"../exchange/{name}.bank.json" for name in safes):
             consortium.govern("issue", account, FUNDS, "EUR")
+        aged = Bank(banks[0].party, list_services(banks[0].folder))
+        aged.start([BOOKS])
+        aged.wait_until_current()
     finally:
         consortium.stop()
 
@@ -71,6 +89,10 @@ class Bank:
         return BankFolder(self.party.folder)
 
     @property
+    def network(self) -> Path:
+        return self.party.consortium.folder
+
+    @property
     def number(self) -> int:
         return self.party.bank_ids[self.party.name]
 
@@ -79,12 +101,18 @@ class Bank:
         """The settlement account, in hex."""
         return load_gateway(self.layout.gateway_config).account
 
+    def locate_keystore(self, person: str) -> Path:
+        return (
+            self.network / "staff" / self.party.name / f"{person.split(maxsplit=1)[0].lower()}.json"
+        )
+
     def get_port(self, service: str) -> int:
         return require_present(self.services[service].listen, "the service has no address").port
 
     def start(self, names: Iterable[str] = SERVICES) -> dict[str, Usage]:
         """Start the stopped services, and return what each used until all were ready."""
-        stopped = [name for name in names if name + self.suffix not in self.party.running]
+        running = {name for name, child in self.party.running.items() if child.is_running}
+        stopped = [name for name in names if name + self.suffix not in running]
         children = {name: self._launch(self.services[name]) for name in stopped}
         for name, child in children.items():
             child.wait_ready(partial(_probe, self.services[name]), COMMAND_TIMEOUT_S, POLL_S)
@@ -92,7 +120,12 @@ class Bank:
 
     def _launch(self, service: BankService) -> ChildProcess:
         name = service.name + self.suffix
-        command = tallystick_command(service.group, "run", "--config", str(service.config))
+        command = [
+            *release_command(self.party.python),
+            service.group,
+            "run",
+            f"--config={service.config}",
+        ]
         return self.party.launch(name, command, self.party.folder / f"{name}.log")
 
     def stop(self, names: Iterable[str] = SERVICES) -> None:
@@ -115,13 +148,16 @@ class Bank:
             raise ScriptError(f"{name} uses {memory_mb:,} MB, which exceeds its unit's limit")
         return Usage(memory_mb, child.cpu_s())
 
-    def run(self, *words: object) -> Usage:
+    def run(self, *words: object, program: Sequence[str] = ()) -> Usage:
         """Run a command in the bank's folder, under the memory limit of its service."""
         limit_mb = MEMORY_MB_MAX[FRAUD if words[0] == "fraud" else BOOKS]
         log = self.party.folder / f"{words[0]}-{words[1]}.log"
         log.unlink(missing_ok=True)
         exit_codes = (0, _EXIT_WARNINGS) if words == ("bank", "check") else (0,)
-        return measure_command(log, limit_mb, *words, cwd=self.party.folder, exit_codes=exit_codes)
+        program = program or release_command(self.party.python)
+        return measure_command(
+            log, limit_mb, *words, cwd=self.party.folder, exit_codes=exit_codes, program=program
+        )
 
     def wait_until_current(self) -> None:
         """Wait until the books, and the fraud service if it runs, have every block so far."""
@@ -130,7 +166,6 @@ class Bank:
         def is_current() -> bool:
             if FRAUD not in self.party.running:
                 return bool(self.party.status(BOOKS)["height"] >= height)
-            self.read_usage(FRAUD)
             metrics = http_get(self.get_port(FRAUD), "/metrics")[1]
             return bool(float(metrics.split(b"\ntallystick_fraud_height ")[1].split()[0]) >= height)
 
@@ -142,21 +177,59 @@ def _probe(service: BankService) -> tuple[int, bytes]:
     return 200 if problems == [] else 503, str(problems).encode()
 
 
-@contextmanager
-def open_network(folder: Path) -> Iterator[tuple[Bank, Bank]]:
-    """Run the validator of a founded network, and yield the aged bank and its peer."""
+def load_banks(folder: Path, python: str) -> tuple[Bank, Bank]:
+    """Return the aged bank and its peer in a founded network."""
     participants = json.loads((folder / "genesis.json").read_text())["participants"]
     consortium = Consortium(folder, bank_ids={bank["name"]: bank["id"] for bank in participants})
     for name in CENTRAL_BANK, AGED, PEER, FORMER_PEER:
         consortium.parties[name] = Party(
-            folder / name, name=name, consortium=consortium, first_port=0
+            folder / name, name=name, consortium=consortium, first_port=0, python=python
         )
     aged, peer = (
         Bank(consortium.parties[name], list_services(folder / name)) for name in (AGED, PEER)
     )
+    return aged, peer
+
+
+def load_signer(keystore: Path) -> LocalSigner:
+    password = keystore.with_suffix(".password").read_text().strip()
+    return LocalSigner.from_keystore(keystore, password)
+
+
+@contextmanager
+def run_validator(bank: Bank) -> Iterator[None]:
+    """Run the validator of a bank's network, and stop every party's processes afterwards."""
+    consortium = bank.party.consortium
     try:
         consortium.parties[CENTRAL_BANK].start(CENTRAL_BANK)
         consortium.parties[CENTRAL_BANK].wait_ready(CENTRAL_BANK)
-        yield aged, peer
+        yield
     finally:
         consortium.stop()
+
+
+def follow_ledger(party: Party) -> int:
+    """Index every block so far in a party's stopped books, and return the last one's height."""
+    config, height = BankFolder(party.folder).books_config, int(party.fetch_status()["height"])
+    command = tallystick_command("books", "follow", f"--config={config}")
+    child = party.launch("follower", command, party.folder / "follower.log")
+
+    async def is_current(books: Books) -> bool:
+        if not child.is_running:
+            raise ScriptError(f"the follower has exited:\n{tail_log(child.log)}")
+        return await books.run_query(lambda snapshot: snapshot.as_of.height >= height)
+
+    async def wait(books: Books) -> None:
+        await wait_until_async(
+            partial(is_current, books),
+            "the books are behind",
+            4 * COMMAND_TIMEOUT_S,
+            ignoring=(OperationalError, Refused),
+            interval_s=POLL_S,
+        )
+
+    try:
+        run_on_stores(config, wait)
+    finally:
+        party.signal(child.name, signal.SIGTERM)
+    return height

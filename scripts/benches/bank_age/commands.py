@@ -1,21 +1,28 @@
 """The commands that read customers, payments or hits, as an operator runs them."""
 
+import re
 import shutil
-from datetime import UTC, datetime
-from secrets import randbelow, token_hex
+import sys
+from datetime import date
+from pathlib import Path
+from secrets import token_hex
 
-from benches.bank_age.banks import Bank
+from benches.bank_age.banks import Bank, follow_ledger, load_signer
 from benches.bank_age.population import AGED, write_customers
+from benches.bank_age.stores import run_on_stores
 from benches.ledger_age.usage import Usage
+from benches.runner import Result
 from localnet.hub_messages import Order
-from tallystick.deploy.sandbox.founding import LIST_FILE
+from localnet.production import CENTRAL_BANK
+from tallystick.deploy.bank.layout import BankFolder
+from tallystick.deploy.sandbox.founding import LIST_FILE, OFFICERS
 from tallystick.deploy.settings_edits import apply_edits
+from tallystick.services.books.statements.historical_proofs.jobs import add_proof_job
 
 BOOKS_CONFIG = "--config=books/books.toml"
 _GATEWAY_CONFIG = "--config=iso/iso.toml"
 _FRAUD_CONFIG = "--config=fraud/fraud.toml"
 _OFFICER = "--token-file=tokens/olga-berg.jwt"
-IMPORTED_CUSTOMERS = 1_000
 NEW_CUSTOMER = 9 * 10**9
 """The first number of the customers whom no random payment names."""
 
@@ -40,15 +47,13 @@ def list_lookups(bank: Bank, order: Order) -> dict[str, str]:
     }
 
 
-def list_scans(bank: Bank) -> dict[str, str]:
+def list_scans(bank: Bank, day: date) -> dict[str, str]:
     """The same for the commands that read the whole history, and whose memory must not grow."""
-    today = f"{datetime.now(UTC):%F}"
     return {
-        "iso report": f"--account={bank.account} --day={today} --kind=camt.052 {BOOKS_CONFIG}",
-        "account statement": f"{today} {bank.account} --out=statement.csv {_OFFICER}",
+        "iso report": f"--account={bank.account} --day={day} --kind=camt.052 {BOOKS_CONFIG}",
+        "account statement": f"{day} {bank.account} --out=statement.csv {_OFFICER}",
         "personal-data repair": BOOKS_CONFIG,
         "personal-data maintain": f"--dry-run {BOOKS_CONFIG}",
-        "personal-data purge": BOOKS_CONFIG,
         "cases verify-log": f"{AGED} {BOOKS_CONFIG}",
         "fraud replay": _FRAUD_CONFIG,
         "fraud rules backtest": f"fraud/monitoring-rules.toml {_FRAUD_CONFIG}",
@@ -56,16 +61,40 @@ def list_scans(bank: Bank) -> dict[str, str]:
     }
 
 
+def train_model(bank: Bank) -> Usage:
+    """Train on the bank's payments, and on a small synthetic town that supplies the fraud."""
+    keystore, config = bank.locate_keystore(OFFICERS[0]), bank.layout.fraud_config
+    edits = {"people": {"author": load_signer(keystore).key.hex()}}
+    (copy := config.with_stem("training")).write_text(apply_edits(config.read_text(), edits))
+    key = f"--keystore={keystore}", f"--password-file={keystore.with_suffix('.password')}"
+    data = "--ledger", "--populations=1", "--people=200", "--days=10"
+    return bank.run("fraud", "train", "--as=author", *key, *data, f"--config={copy}")
+
+
+def prove_history(bank: Bank) -> Usage:
+    """Prove the bank's balances in the operator's books, because a feed cannot be replayed."""
+    operator = bank.party.consortium.parties[CENTRAL_BANK]
+    config = BankFolder(operator.folder).books_config
+    height = follow_ledger(operator)
+    job = bytes.fromhex(bank.account), height - 1, height
+    run_on_stores(config, lambda books: books.database.write(add_proof_job, *job))
+    return bank.run("books", "prove", f"--config={config}")
+
+
 def back_up(bank: Bank) -> Usage:
-    shutil.rmtree(bank.party.folder.parent / "backups", ignore_errors=True)
+    shutil.rmtree(bank.network / "backups", ignore_errors=True)
     return bank.run("bank", "backup", "--to=../backups/data", "--keys-to=../backups/keys")
 
 
-def restore(bank: Bank) -> Usage:
+def restore(bank: Bank) -> Result:
     """Restore the latest backup, with the keys in place. The services must have stopped."""
-    backups = bank.party.folder.parent / "backups"
+    backups = bank.network / "backups"
     (backup,) = (path for path in backups.glob("data/**/books-*") if path.is_dir())
-    return bank.run("books", "restore", backup, BOOKS_CONFIG, "--yes")
+    program = sys.executable, "-P", str(Path(__file__).with_name("decryption_count.py"))
+    usage = bank.run("books", "restore", backup, BOOKS_CONFIG, "--yes", program=program)
+    output = (bank.party.folder / "books-restore.log").read_text()
+    (count,) = re.findall(r"decrypted messages: (\d+)", output)
+    return usage._asdict() | {"decrypted": int(count)}
 
 
 def erase(bank: Bank, iban: str) -> Usage:
@@ -76,9 +105,8 @@ def erase(bank: Bank, iban: str) -> Usage:
     return bank.run("personal-data", "erase", iban, certificate, f"--config={config}", "--yes")
 
 
-def import_customers(bank: Bank) -> Usage:
-    first = NEW_CUSTOMER + IMPORTED_CUSTOMERS * randbelow(100_000)
-    numbers = range(first, first + IMPORTED_CUSTOMERS)
+def import_customers(bank: Bank, count: int) -> Usage:
+    numbers = range(NEW_CUSTOMER, NEW_CUSTOMER + count)
     file = write_customers(bank.party.folder / "new-customers.csv", numbers, bank.account)
     return bank.run("payees", "import", file, "--as=payees")
 

@@ -2,31 +2,42 @@
 
 import asyncio
 import time
+import traceback
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from datetime import date
 from functools import partial
 
 from sqlalchemy import Connection
 
 from benches.bank_age import commands
 from benches.bank_age.banks import SERVICES, Bank
-from benches.bank_age.cached_bank import run_on_stores
-from benches.bank_age.pages import measure_pages
+from benches.bank_age.pages import PageVisits
 from benches.bank_age.population import AGED
+from benches.bank_age.stores import (
+    POSTGRES,
+    SQLITE,
+    create_postgres,
+    measure_stored_bytes,
+    run_on_stores,
+    run_postgres,
+)
 from benches.bank_age.traffic import REQUESTS_MAX, Traffic, locate_gateway
 from benches.ledger_age.usage import Usage
 from benches.measurement import run_concurrently
 from benches.runner import Result
 from localnet.errors import ScriptError
 from localnet.hub_messages import Order
-from localnet.network import find_free_ports
+from localnet.network import COMMAND_TIMEOUT_S, find_free_ports
 from localnet.process_usage import read_cpu_s
+from localnet.waiting import wait_until_async
 from tallystick.common.address import HostPort
-from tallystick.deploy.bank.services import BOOKS, GATEWAY
+from tallystick.deploy.bank.services import BOOKS, FRAUD, GATEWAY
 from tallystick.deploy.settings_edits import apply_edits
 
 DATABASE = "PostgreSQL"
-SAMPLE_S = 0.5
+SAMPLE_S = 2.0
 IDLE_S = 10
 _UNDO_MIGRATIONS = (
     "ALTER TABLE iso_messages ALTER number TYPE integer",
@@ -50,9 +61,10 @@ class BankJobs:
     database_pid: int | None
     order: Order
     """An outgoing payment of the busiest customer."""
+    day: date
+    """The date of the past payments."""
     payment_count: int
-    errors: list[str]
-    """Why commands failed. The run continues, and fails at its end."""
+    import_count: int
     peak_per_s: float = 0.0
 
     def read_usage(self, services: Iterable[str] = SERVICES) -> dict[str, Usage]:
@@ -87,41 +99,69 @@ class BankJobs:
             await asyncio.to_thread(self.bank.wait_until_current)
 
         await pay(1 + self.payment_count // 5)  # warm-up
+        measure_bytes = partial(measure_stored_bytes, self.bank.layout.books_config)
+        before_bytes = await asyncio.to_thread(measure_bytes)
         figures = await self.observe(pay(self.payment_count), self.payment_count)
-        total_ms = round(sum(usage["cpu_ms"] for usage in figures.values()), 2)
-        return figures | {"total": {"cpu_ms": total_ms, "per_s": round(self.peak_per_s)}}
+        added_bytes = await asyncio.to_thread(measure_bytes) - before_bytes
+        figures["total"] = {
+            "cpu_ms": round(sum(usage["cpu_ms"] for usage in figures.values()), 2),
+            "per_s": round(self.peak_per_s),
+            "bytes_each": added_bytes // self.payment_count,
+        }
+        return figures
 
     async def measure_idle_second(self) -> Result:
         return await self.observe(asyncio.sleep(IDLE_S), IDLE_S)
 
     async def measure_statement(self) -> Result:
-        return await self.observe(self.traffic.request_statement())
+        return await self.observe(self.traffic.request_statement(self.day))
 
-    async def measure_pages(self, are_downloads: bool = False) -> Result:
-        def read_total_s() -> float:
-            return sum(usage.cpu_s for usage in self.read_usage([BOOKS]).values())
+    async def measure_pages(self) -> Result:
+        self.traffic.send_stopped_payments()
+        return await asyncio.to_thread(lambda: self._sign_in().measure_pages())
 
-        arguments = self.bank, self.order, read_total_s, are_downloads
-        return await asyncio.to_thread(measure_pages, *arguments)
+    async def measure_downloads(self) -> Result:
+        return await asyncio.to_thread(lambda: self._sign_in().measure_downloads())
 
-    async def measure_commands(self, are_scans: bool = False) -> Result:
-        bank = self.bank
-        lines = commands.list_scans(bank) if are_scans else commands.list_lookups(bank, self.order)
+    def _sign_in(self) -> PageVisits:
+        return PageVisits(self.bank, self.order, self.day, self._read_server_cpu_s)
+
+    def _read_server_cpu_s(self) -> float:
+        """Return the CPU time of the books service and PostgreSQL so far."""
+        books = self.bank.party.running.get(BOOKS)
+        database_s = read_cpu_s(self.database_pid) if self.database_pid else 0.0
+        return database_s + (books.cpu_s() if books else 0.0)
+
+    async def measure_lookups(self) -> Result:
+        return await self._run_commands(commands.list_lookups(self.bank, self.order))
+
+    async def measure_scans(self) -> Result:
+        return await self._run_commands(commands.list_scans(self.bank, self.day))
+
+    async def measure_training(self) -> Result:
+        return {"fraud train": await self.run(commands.train_model, self.bank)}
+
+    async def measure_proofs(self) -> Result:
+        usage = await asyncio.to_thread(commands.prove_history, self.bank)
+        return {"books prove": usage._asdict()}
+
+    async def measure_purge(self) -> Result:
+        return await self._run_commands({"personal-data purge": commands.BOOKS_CONFIG})
+
+    async def _run_commands(self, lines: dict[str, str]) -> Result:
         return {
-            name: await self.run(bank.run, *name.split(), *arguments.split())
+            name: await self.run(self.bank.run, *name.split(), *arguments.split())
             for name, arguments in lines.items()
         }
 
     async def run(self, command: Callable[..., Usage], *arguments: object) -> Result:
         """Return a command's memory, its duration, and its CPU time with that of the servers."""
-        before, started_s = self.read_usage([BOOKS]), time.monotonic()
+        before_s, started_s = self._read_server_cpu_s(), time.monotonic()
         try:
             usage = await asyncio.to_thread(command, *arguments)
         except ScriptError as error:
-            self.errors.append(str(error))
-            return {}
-        after = self.read_usage([BOOKS])
-        cpu_s = usage.cpu_s + sum(after[name].cpu_s - before[name].cpu_s for name in after)
+            return {"error": str(error)}
+        cpu_s = usage.cpu_s + self._read_server_cpu_s() - before_s
         seconds = round(time.monotonic() - started_s, 1)
         return {"memory_mb": usage.memory_mb, "cpu_s": round(cpu_s, 1), "seconds": seconds}
 
@@ -137,17 +177,35 @@ class BankJobs:
             await asyncio.wait([task], timeout=1)
         return task.result() | {"slowest_payment_s": round(slowest_s, 1)}
 
-    async def measure_imports(self) -> Result:
-        return {
-            "1,000 customers": await self.run_beside_payments(commands.import_customers, self.bank),
-            "sanctions list": await self.run_beside_payments(commands.import_list, self.bank),
-        }
+    async def measure_import(self) -> Result:
+        count = self.import_count
+        figures = await self.run_beside_payments(commands.import_customers, self.bank, count)
+        return {f"{count:,} customers": figures}
+
+    async def measure_rescreening(self) -> Result:
+        """Import a list, and observe the services until every customer has been screened again."""
+
+        def count_passes() -> int:
+            return self.bank.party.running[FRAUD].log.read_text().count("directory screened")
+
+        async def rescreen(passes: int) -> None:
+            await asyncio.to_thread(commands.import_list, self.bank)
+            await wait_until_async(
+                lambda: count_passes() > passes,
+                "the customers have not been screened",
+                4 * COMMAND_TIMEOUT_S,
+                interval_s=SAMPLE_S,
+            )
+
+        return await self.observe(rescreen(count_passes()))
 
     async def measure_erasure(self) -> Result:
         order = await self.traffic.pay(True)
         return {"one person": await self.run(commands.erase, self.bank, order.creditor.iban)}
 
     async def measure_migration(self) -> Result:
+        config = self.bank.layout.books_config
+
         def undo(connection: Connection) -> None:
             for statement in _UNDO_MIGRATIONS:
                 connection.exec_driver_sql(statement)
@@ -158,13 +216,13 @@ class BankJobs:
                 connection.exec_driver_sql(f"DROP INDEX {name}")
 
         await asyncio.to_thread(
-            run_on_stores, self.bank, lambda books: books.database.write_durably(undo)
+            run_on_stores, config, lambda books: books.database.write_durably(undo)
         )
         figures = await self.run_beside_payments(
             self.bank.run, "books", "migrate", commands.BOOKS_CONFIG
         )
         await asyncio.to_thread(
-            run_on_stores, self.bank, lambda books: books.database.write_durably(drop_copies)
+            run_on_stores, config, lambda books: books.database.write_durably(drop_copies)
         )
         return {"books migrate": figures}
 
@@ -186,12 +244,25 @@ class BankJobs:
         return {"next payment": {"seconds": seconds}}
 
     async def measure_backup(self) -> Result:
-        """Back up, check and restore the bank. Its services stay stopped."""
         figures = {"bank backup": await self.run_beside_payments(commands.back_up, self.bank)}
-        figures["bank check"] = await self.run(self.bank.run, "bank", "check")
+        return figures | {"bank check": await self.run(self.bank.run, "bank", "check")}
+
+    async def measure_restore(self) -> Result:
+        """Restore the backup, or else a new one. The services stay stopped."""
+        if not (self.bank.network / "backups").exists():
+            await asyncio.to_thread(commands.back_up, self.bank)
         await asyncio.to_thread(self.bank.stop)
-        usage = await asyncio.to_thread(commands.restore, self.bank)
-        return figures | {"books restore": usage._asdict()}
+        before_s = self._read_server_cpu_s()
+        figures = await asyncio.to_thread(commands.restore, self.bank)
+        figures["cpu_s"] += self._read_server_cpu_s() - before_s
+        return {"books restore": figures}
+
+    async def measure_move(self) -> Result:
+        """Move the bank to PostgreSQL. The services stay stopped."""
+        await asyncio.to_thread(self.bank.stop)
+        url = create_postgres(self.bank.network)
+        with run_postgres(self.bank.network):
+            return await self._run_commands({"bank move-database": f"--to={url}"})
 
 
 def _configure_standby(bank: Bank) -> Bank:
@@ -207,7 +278,8 @@ def _configure_standby(bank: Bank) -> Bank:
     return Bank(bank.party, services, "-standby")
 
 
-JOBS: dict[str, Callable[[BankJobs], Awaitable[Result]]] = {
+Job = Callable[[BankJobs], Awaitable[Result]]
+JOBS: dict[str, Job] = {
     "payments": BankJobs.measure_payments,
     "idle": BankJobs.measure_idle_second,
     "pages": BankJobs.measure_pages,
@@ -215,11 +287,36 @@ JOBS: dict[str, Callable[[BankJobs], Awaitable[Result]]] = {
     "migration": BankJobs.measure_migration,
     "failover": BankJobs.measure_failover,
     "erasure": BankJobs.measure_erasure,
-    "downloads": partial(BankJobs.measure_pages, are_downloads=True),
-    "lookups": BankJobs.measure_commands,
-    "scans": partial(BankJobs.measure_commands, are_scans=True),
-    "imports": BankJobs.measure_imports,
+    "downloads": BankJobs.measure_downloads,
+    "lookups": BankJobs.measure_lookups,
+    "scans": BankJobs.measure_scans,
+    "training": BankJobs.measure_training,
+    "proofs": BankJobs.measure_proofs,
+    "purge": BankJobs.measure_purge,
+    "rescreening": BankJobs.measure_rescreening,
+    "import": BankJobs.measure_import,
     "backup": BankJobs.measure_backup,
+    "restore": BankJobs.measure_restore,
+    "move": BankJobs.measure_move,
 }
 """In the order in which they run."""
-POSTGRES_JOBS = "migration", "failover"
+DATABASE_BY_JOB = {"migration": POSTGRES, "failover": POSTGRES, "move": SQLITE}
+"""The jobs that run on only one database."""
+
+
+async def run_job(jobs: BankJobs, job: Job) -> Result:
+    """Return a job's figures. If it fails, return its error, and restart any stopped service."""
+    try:
+        async with jobs.traffic.connect():
+            return await job(jobs)
+    except Exception as error:  # noqa: BLE001  # the run fails at its end
+        traceback.print_exception(error)
+        with suppress(ScriptError):  # the next job reports it
+            await asyncio.to_thread(jobs.bank.start)
+        return describe_failure(error)
+
+
+def describe_failure(error: BaseException) -> Result:
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return {"job": {"error": f"{type(error).__name__}: {error}"}}

@@ -6,9 +6,14 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import count, pairwise
 
+from rich.markup import escape
+
 from benches.bank_age import commands
-from benches.bank_age.jobs import BankJobs
+from benches.bank_age.banks import Bank
+from benches.bank_age.jobs import BankJobs, describe_failure
+from benches.ledger_age.usage import Usage
 from benches.runner import Result, log_progress
+from localnet.errors import ScriptError
 
 INSTANT_EVERY = 5
 """Every fifth payment is instant. It is odd, because the direction alternates."""
@@ -26,31 +31,39 @@ async def run_with_events(jobs: BankJobs, minutes: float, per_s: float) -> Resul
     sixth_s, started_s = 10 * minutes, time.monotonic()
     starts_s: dict[str, float] = {}
 
-    async def observe(name: str, seconds: float) -> None:
-        usage = await jobs.observe(asyncio.sleep(seconds), per_s * seconds)
-        result.update({f"{name}, {service}": figures for service, figures in usage.items()})
+    async def observe(seconds: float) -> Result:
+        return await jobs.observe(asyncio.sleep(seconds), per_s * seconds)
+
+    async def run_command(command: Callable[[Bank], Usage]) -> Result:
+        return {"command": await jobs.run(command, jobs.bank)}
 
     # The failover restarts the services, so a leak shows in the period before it.
-    events: dict[str, Callable[[], Awaitable[object]]] = {
-        "warm-up": partial(asyncio.sleep, sixth_s / 2),
-        "first sixth": partial(observe, "first sixth", sixth_s),
+    events: dict[str, Callable[[], Awaitable[Result]]] = {
+        "warm-up": partial(observe, sixth_s / 2),
+        "first sixth": partial(observe, sixth_s),
         "statement": jobs.measure_statement,
-        "backup": partial(jobs.run, commands.back_up, jobs.bank),
-        "imports": jobs.measure_imports,
+        "backup": partial(run_command, commands.back_up),
+        "list": partial(run_command, commands.import_list),
+        "import": jobs.measure_import,
         "erasure": jobs.measure_erasure,
         "before the failover": lambda: observe(
-            "before the failover", max(sixth_s / 2, started_s + 4.5 * sixth_s - time.monotonic())
+            max(sixth_s / 2, started_s + 4.5 * sixth_s - time.monotonic())
         ),
         "failover": jobs.measure_failover,
-        "recovery": partial(asyncio.sleep, sixth_s / 2),
-        "last sixth": partial(observe, "last sixth", sixth_s),
+        "recovery": partial(observe, sixth_s / 2),
+        "last sixth": partial(observe, sixth_s),
     }
     async with asyncio.TaskGroup() as group:
         sender = group.create_task(_send_steadily(jobs, per_s, group))
         for name, event in events.items():
             log_progress(f"{time.strftime('%X')} {name}")
             starts_s[name] = time.monotonic()
-            await event()
+            try:
+                rows = await event()
+            except (ScriptError, TimeoutError) as error:
+                rows = describe_failure(error)
+            log_progress(escape(f"{name}: {rows}"))
+            result |= {f"{name}, {label}": figures for label, figures in rows.items()}
         sender.cancel()
     periods = pairwise([*starts_s.values(), time.monotonic()])
     for name, (start_s, end_s) in zip(starts_s, periods, strict=True):

@@ -1,12 +1,14 @@
 """Run a bank's services, pages and commands on an empty and an aged bank, and compare them.
 
 The bank comes from `bank setup`, with every control on. At size N it has N customers, 2N
-counterparties, N payments and N/10 cleared hits; --only ages some of these. It is aged once on
-SQLite, and moves to PostgreSQL with `bank move-database`. A command or service fails at its systemd
-unit's memory limit. The run also fails if the bank's balance differs from its payments.
+counterparties, N payments and N/10 cleared hits; --only ages some of these. Each size grows from
+the largest cached bank that fits, and an interrupted run resumes. Jobs run on a copy, and --jobs
+without a name only ages. A command or service fails at its systemd unit's memory limit. The run
+continues after a failed job, and exits with 1. It also fails if the bank's balance differs from its
+payments.
 
-The job `payments` gives CPU time per payment, and `idle` that of the periodic jobs per second. A
-page's time is that of its first request. Times of pages and commands include PostgreSQL's.
+The job `payments` gives CPU time and bytes per payment, and `idle` the CPU time of the periodic
+jobs per second. Times of pages and commands include PostgreSQL's.
 
 With --minutes, the bank instead pays on PostgreSQL at half of its peak rate, with ordinary and
 instant payments in both directions. Meanwhile it produces the day's statement, is backed up,
@@ -14,88 +16,104 @@ imports customers and a list, erases a person and fails over.
 """
 
 import argparse
+import sys
+import traceback
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import chdir
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
 import uvloop
-from sqlalchemy import Connection, func, select
+from rich.markup import escape
 
-from benches.bank_age.banks import Bank, open_network
-from benches.bank_age.cached_bank import restore_aged_network, run_on_stores
-from benches.bank_age.jobs import JOBS, POSTGRES_JOBS, BankJobs
+from benches.bank_age.banks import Bank, load_banks, run_validator
+from benches.bank_age.cached_bank import BankCache
+from benches.bank_age.jobs import DATABASE_BY_JOB, JOBS, BankJobs, Job, describe_failure, run_job
 from benches.bank_age.long_run import run_with_events
+from benches.bank_age.past_scores import skip_past_checks
 from benches.bank_age.population import AGED, Size
-from benches.bank_age.tables import build_tables
+from benches.bank_age.stores import (
+    DATABASES,
+    POSTGRES,
+    measure_stored_bytes,
+    run_on_stores,
+    run_postgres,
+)
+from benches.bank_age.tables import build_tables, list_errors
 from benches.bank_age.traffic import Traffic
-from benches.bank_pair import run_databases
-from benches.measurement import SCRIPTS
 from benches.runner import BenchParser, Result, log_progress, run_and_report
 from localnet.errors import ScriptError
+from servers.server_folder import lock_folder, servers_root
 from tallystick import BlockingWallet
+from tallystick.services.fraud.config import load_config as load_fraud
 
-SQLITE, POSTGRES = DATABASES = "sqlite", "postgresql"
+
+def measure(result: Result, _folder: Path, options: argparse.Namespace) -> Result:
+    """Add each database's and size's figures to `result`, and return it."""
+    cache = BankCache(options.cache.resolve(), str(options.python.absolute()))
+    cache.folder.mkdir(parents=True, exist_ok=True)
+    # In the checkout's folder, another release's validator would import this release.
+    with lock_folder(cache.folder), chdir(cache.folder):
+        for database in [POSTGRES] if options.minutes else options.databases:
+            result[database] = {scale: {} for scale in sorted(options.sizes)}
+            for scale, figures in result[database].items():
+                log_progress(f"{database}, size {scale:,}")
+                try:
+                    _measure_bank(figures, cache, database, scale, options)
+                except Exception as error:  # noqa: BLE001  # the run fails at its end
+                    traceback.print_exception(error)
+                    figures["bank"] = describe_failure(error)
+    return result
 
 
-def measure(folder: Path, options: argparse.Namespace) -> Result:
-    (folder / "network").symlink_to(options.cache.resolve() / "network")  # it has the logs
+def _measure_bank(
+    figures: Result, cache: BankCache, database: str, scale: int, options: argparse.Namespace
+) -> None:
+    full_size = Size(scale, 2 * scale, scale, scale // 10)
+    size = Size(**{name: getattr(full_size, name) for name in options.only})
+    age = cache.check_out(database, size)
+    figures["ageing"] = age.costs
+    if not (selected := _select_jobs(database, options)):
+        return
+    bank, peer = load_banks(cache.network, cache.python)
+    traffic, day = Traffic(bank, peer, size.customers), age.day or datetime.now(UTC).date()
+
+    async def run_jobs(database_pid: int | None) -> None:
+        async with traffic.connect():
+            order = await traffic.pay(is_outgoing=True, customer=0)
+        jobs = BankJobs(bank, traffic, database_pid, order, day, options.payments, options.imported)
+        for name, job in selected.items():
+            figures[name] = await run_job(jobs, job)
+            log_progress(escape(f"{name}: {figures[name]}"))
+
+    with run_postgres(cache.network) as database_pid, run_validator(bank):
+        if any(size):
+            skip = partial(skip_past_checks, load_fraud(bank.layout.fraud_config))
+            run_on_stores(bank.layout.books_config, skip)
+        figures["start"] = _start_banks(bank, peer)
+        log_progress(f"start: {figures['start']}")
+        opening_minor = _fetch_balance_minor(bank)
+        uvloop.run(run_jobs(database_pid))
+        if difference := _fetch_balance_minor(bank) - opening_minor - traffic.net_credit_minor:
+            raise ScriptError(f"the balance differs from the payments by {difference} cents")
+
+
+def _select_jobs(database: str, options: argparse.Namespace) -> dict[str, Job]:
+    if options.minutes:
+        return {"run": partial(run_with_events, minutes=options.minutes, per_s=options.rate)}
     return {
-        database: {size: measure_bank(database, size, options) for size in sorted(options.sizes)}
-        for database in ([POSTGRES] if options.minutes else options.databases)
+        name: job
+        for name, job in JOBS.items()
+        if name in options.jobs and DATABASE_BY_JOB.get(name, database) == database
     }
 
 
-def measure_bank(database: str, scale: int, options: argparse.Namespace) -> Result:
-    full_size = Size(scale, 2 * scale, scale, scale // 10)
-    size = Size(**{name: getattr(full_size, name) for name in options.only})
-    folder, costs = restore_aged_network(options.cache.resolve(), size)
-    result = {"ageing": costs}
-    with (
-        run_databases([AGED] if database == POSTGRES else []) as (urls, pids),
-        open_network(folder) as (bank, peer),
-    ):
-        if urls:
-            usage = bank.run("bank", "move-database", f"--to={urls[AGED]}")
-            size_mb = run_on_stores(bank, lambda books: books.database.read(_read_size_mb))
-            result["move"] = {"command": usage._asdict(), "database": {"size_mb": size_mb}}
-        with ThreadPoolExecutor() as pool:
-            started, _ = pool.map(Bank.start, (bank, peer))
-        result["start"] = {name: usage._asdict() for name, usage in started.items()}
-        log_progress(f"{database}, {size}: {result}")
-        traffic, opening_minor = Traffic(bank, peer, size.customers), _fetch_balance_minor(bank)
-        result |= uvloop.run(_run_jobs(bank, traffic, next(iter(pids.values()), None), options))
-        if difference := _fetch_balance_minor(bank) - opening_minor - traffic.net_credit_minor:
-            raise ScriptError(f"the balance differs from the payments by {difference} cents")
-    return result
-
-
-async def _run_jobs(
-    bank: Bank, traffic: Traffic, database_pid: int | None, options: argparse.Namespace
-) -> Result:
-    result: Result = {}
-    async with traffic.connect():
-        order = await traffic.pay(is_outgoing=True, customer=0)
-        jobs = BankJobs(bank, traffic, database_pid, order, options.payments, [])
-        selected = {name: job for name, job in JOBS.items() if name in options.jobs}
-        if options.minutes:
-            selected = {
-                "run": partial(run_with_events, minutes=options.minutes, per_s=options.rate)
-            }
-        for name, job in selected.items():
-            if database_pid or name not in POSTGRES_JOBS:
-                try:
-                    result[name] = await job(jobs)
-                    log_progress(f"{name}: {result[name]}")
-                except ScriptError as error:
-                    jobs.errors.append(f"{name}: {error}")
-    if jobs.errors:
-        raise ScriptError("\n".join(jobs.errors))
-    return result
-
-
-def _read_size_mb(connection: Connection) -> int:
-    query = select(func.pg_database_size(func.current_database()))
-    return int(connection.scalars(query).one()) // 1_000_000
+def _start_banks(bank: Bank, peer: Bank) -> Result:
+    figures = {"stores": {"size_mb": measure_stored_bytes(bank.layout.books_config) // 1_000_000}}
+    with ThreadPoolExecutor() as pool:
+        started, _ = pool.map(Bank.start, (bank, peer))
+    return figures | {name: usage._asdict() for name, usage in started.items()}
 
 
 def _fetch_balance_minor(bank: Bank) -> int:
@@ -113,16 +131,29 @@ def main(words: list[str]) -> int:
     ):
         text = f"{subject} (default: all): {', '.join(choices)}"
         parser.add_argument(
-            flag, nargs="+", choices=choices, default=choices, metavar="NAME", help=text
+            flag, nargs="*", choices=choices, default=choices, metavar="NAME", help=text
         )
     parser.add_number("--payments", 2_000, "payments of the job `payments`", 2)
+    parser.add_number("--imported", 10_000, "customers of the job `import`", 1)
     parser.add_number("--minutes", 0.0, "run with events for this long, instead of the jobs")
     parser.add_number("--rate", 0.0, "payments/s for --minutes, or 0 for half of the peak")
     parser.add_argument(
         "--cache",
         type=Path,
-        default=SCRIPTS.parent / "build" / "bank-age",
+        default=servers_root(None) / "bank-age",
         metavar="FOLDER",
-        help="run here, and keep the aged banks for the day's later runs (default: build/bank-age)",
+        help="run here, and keep the aged banks and the last logs (default: %(default)s)",
     )
-    return run_and_report(measure, build_tables, parser.parse_args(words))
+    parser.add_argument(
+        "--python",
+        type=Path,
+        default=sys.executable,
+        metavar="FILE",
+        help="the interpreter of an earlier release, for --sizes 0 --jobs payments in a new --cache",
+    )
+    result: Result = {}
+    exit_code = run_and_report(partial(measure, result), build_tables, parser.parse_args(words))
+    for error in list_errors(result):
+        print(f"bench: {error}", file=sys.stderr)
+        exit_code = 1
+    return exit_code

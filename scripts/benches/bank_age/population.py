@@ -1,7 +1,9 @@
 """Invents customers, counterparties and their payments. A number always gives the same person."""
 
+import struct
 import uuid
 from datetime import UTC, datetime
+from hashlib import blake2s
 from itertools import product
 from pathlib import Path
 from random import Random
@@ -18,6 +20,7 @@ _SYLLABLES = [
 ]
 _BANK_CODES = {"DE": "77777777", "FR": "7777777777777", "IT": "X777777777777"}
 _GIVEN_NAMES = 2_000
+_TOWNS = 3_000
 PARTIES_MIN = 1_000
 """The people among whom payments are spread, if the bank has fewer."""
 
@@ -33,15 +36,17 @@ class Size(NamedTuple):
 
 def build_word(number: int) -> str:
     base = len(_SYLLABLES)
-    return "".join(_SYLLABLES[number // base**power % base] for power in range(3)).title()
+    first, second, third = number % base, number // base % base, number // base**2 % base
+    return (_SYLLABLES[first] + _SYLLABLES[second] + _SYLLABLES[third]).title()
 
 
 def build_person(bank: str, number: int) -> Customer:
     """Return a customer of a bank. Many share a given name or a surname."""
-    rng, country = Random(f"{bank} {number}"), BICS[bank][4:6]
-    name = f"{build_word(251 * rng.randrange(_GIVEN_NAMES))} {build_word(rng.getrandbits(32))}"
+    given, surname, town = struct.unpack_from("<3I", blake2s(f"{bank} {number}".encode()).digest())
+    name = f"{build_word(251 * (given % _GIVEN_NAMES))} {build_word(surname)}"
+    country = BICS[bank][4:6]
     iban = build_iban(country, f"{_BANK_CODES[country]}{number:010}")
-    return Customer(name, build_word(rng.randrange(3_000)), country, iban, BICS[bank])
+    return Customer(name, build_word(town % _TOWNS), country, iban, BICS[bank])
 
 
 def build_order(rng: Random, customer: Customer, other: Customer, is_outgoing: bool) -> Order:

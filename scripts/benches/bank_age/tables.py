@@ -15,6 +15,8 @@ _FORMATS = {
     "seconds": "{:,} s",
     "bytes_each": "{:,} B each",
     "size_mb": "{:,} MB",
+    "decrypted": "{:,} messages decrypted",
+    "error": "failed",
     "per_s": "{}/s",
     "slowest_payment_s": "slowest payment {} s",
     "instant_timeouts": "{} instant timeouts",
@@ -27,7 +29,10 @@ _RATIOS_MAX = {
     ("failover", "next payment", "seconds"): 1.5,
 }
 """For a job, label and figure, the largest bank's value ÷ the smallest's."""
-_VALUES_MAX = {("ageing", "customers", "cpu_s"): 600, ("erasure", "one person", "seconds"): 10}
+_VALUES_MAX = {
+    ("restore", "books restore", "decrypted"): 0,
+    ("erasure", "one person", "seconds"): 10,
+}
 PAGE_CPU_MS_MAX = 300
 
 
@@ -36,13 +41,28 @@ def build_tables(result: Result) -> Group:
     return Group(*(build(name, runs) for name, runs in result.items() for build in builders))
 
 
+def list_errors(result: Result) -> list[str]:
+    return [
+        f"{database}, size {size:,}, {job}: {label}: {figures['error']}"
+        for database, runs in result.items()
+        for size, run in runs.items()
+        for job, rows in run.items()
+        for label, figures in rows.items()
+        if "error" in figures
+    ]
+
+
 def _build_job_table(database: str, runs: dict[int, Result]) -> Table:
     table = Table("job", *(f"size {size:,}" for size in runs), title=database)
-    for job, rows in runs[max(runs)].items():
-        for label in rows:
-            cells = (_format_figures(run[job].get(label, {})) for run in runs.values())
-            table.add_row(f"{job}: {label}", *cells)
+    labels = ((job, label) for run in reversed(runs.values()) for job in run for label in run[job])
+    for job, label in dict.fromkeys(labels):
+        cells = (_format_figures(_get_figures(run, job, label)) for run in runs.values())
+        table.add_row(f"{job}: {label}", *cells)
     return table
+
+
+def _get_figures(run: Result, job: str, label: str) -> Result:
+    return dict(run.get(job, {}).get(label, {}))
 
 
 def _format_figures(figures: Result) -> str:
@@ -59,11 +79,11 @@ def _build_target_table(database: str, runs: dict[int, Result]) -> Table:
 def _compare_with_targets(runs: dict[int, Result]) -> Iterator[tuple[str, float, float]]:
     young, old = runs[min(runs)], runs[max(runs)]
     for (job, label, figure), limit in _RATIOS_MAX.items():
-        if job in old and young is not old:
-            ratio = old[job][label][figure] / young[job][label][figure]
-            yield f"{job}: {label}, {figure} ÷ size {min(runs):,}", ratio, limit
+        base, value = (_get_figures(run, job, label).get(figure) for run in (young, old))
+        if base and value and young is not old:
+            yield f"{job}: {label}, {figure} ÷ size {min(runs):,}", value / base, limit
     for (job, label, figure), limit in _VALUES_MAX.items():
-        if label in old.get(job, ()):
+        if figure in _get_figures(old, job, label):
             yield f"{job}: {label}, {figure}", old[job][label][figure], limit
     if pages := old.get("pages"):
         cpu_ms, path = max((figures.get("cpu_ms", 0), path) for path, figures in pages.items())

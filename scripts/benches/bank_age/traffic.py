@@ -6,6 +6,7 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
+from datetime import date
 from http import HTTPStatus
 from random import Random
 
@@ -26,13 +27,14 @@ from localnet.errors import ScriptError
 from localnet.gateway import BICS, hand_in
 from localnet.hub_messages import Order, format_acceptance_time
 from localnet.network import COMMAND_TIMEOUT_S
+from localnet.production_bank import LISTED
 from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.deploy.bank.layout import HUB_TOKEN
 from tallystick.deploy.bank.services import BOOKS, GATEWAY
 from tallystick.hub import build_report_request
 from tallystick.services.iso.config import load_config
 
-POLL_S = 0.05
+POLL_S = 0.1
 RETRY_S = 0.25
 REQUESTS_MAX = 200
 """Concurrent requests for ordinary payments."""
@@ -53,7 +55,6 @@ class Traffic:
     def __init__(self, aged: Bank, peer: Bank, customers: int) -> None:
         self.gateways = {AGED: [locate_gateway(aged)], PEER: [locate_gateway(peer)]}
         """By bank, in the order in which the hub tries them."""
-        self.settled = 0
         self.net_credit_minor = 0
         self.rejection_times_s: list[float] = []
         """When each instant payment was sent that did not settle."""
@@ -93,7 +94,6 @@ class Traffic:
                 response = await self._post_until_final(payer, render_payment(order))
             if b"<TxSts>ACSC<" in response:
                 await asyncio.gather(*(file.wait() for file in files.values()))
-                self.settled += 1
                 self.net_credit_minor += -order.amount_minor if is_outgoing else order.amount_minor
             elif is_instant:
                 self.rejection_times_s.append(sent_s)
@@ -103,10 +103,19 @@ class Traffic:
             del self._expected[key]
         return order
 
-    async def request_statement(self) -> None:
-        """Request today's entries of the aged bank, and wait for every page."""
+    def send_stopped_payments(self) -> None:
+        """Send a payment that awaits approval, and one that a hit holds with its funds reserved."""
+        customer, other = build_person(AGED, 0), build_person(PEER, 0)
+        large = replace(build_order(self._rng, customer, other, True), amount_minor=10_000_01)
+        held = build_order(self._rng, customer, replace(build_person(PEER, 1), name=LISTED), True)
+        for order in large, held:
+            hand_in(self.gateways[AGED][0].folder, f"{order.uetr}.xml", render_payment(order))
+        self.net_credit_minor -= held.amount_minor
+
+    async def request_statement(self, day: date) -> None:
+        """Request a day's entries of the aged bank, and wait for every page."""
         self._pages.clear()
-        request = build_report_request(BICS[AGED], "camt.052").xml.encode()
+        request = build_report_request(BICS[AGED], "camt.052", day).xml.encode()
         hand_in(self.gateways[AGED][0].folder, "statement.xml", request)
 
         async def is_complete() -> bool:

@@ -3,7 +3,7 @@
 import os
 import signal
 import subprocess
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Container, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import count
@@ -37,12 +37,15 @@ def measure_command(
     until: Callable[[], bool] | None = None,
     cwd: Path | None = None,
     exit_codes: Container[int] = (0,),
+    program: Sequence[str] = (),
 ) -> Usage:
     """Run `tallystick WORDS…` to its end, or stop a server once `until` returns True.
 
+    `program` replaces `tallystick`.
     Raises `ScriptError` if the command fails, or is killed for exceeding `memory_mb_max`.
     """
-    child = ChildProcess.start(log.stem, tallystick_command(*map(str, words)), log, cwd=cwd)
+    command = [*(program or tallystick_command()), *map(str, words)]
+    child = ChildProcess.start(log.stem, command, log, cwd=cwd)
     with ThreadPoolExecutor(1) as pool:
         sampling = pool.submit(_sample_until_exit, child.process, memory_mb_max)
         try:

@@ -1,0 +1,88 @@
+"""Runs the aged bank's PostgreSQL server, and opens and measures its stores in this process."""
+
+import sqlite3
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import TypeVar
+
+import uvloop
+from sqlalchemy import func, select
+
+from localnet.network import get_first_port
+from localnet.waiting import TIMEOUT_S
+from servers import postgres
+from servers.server_folder import ServerDirectory
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.personal_data.vault import open_vault
+from tallystick.services.runtime.books_config import load_config
+from tallystick.services.runtime.books_database import open_books_reader
+
+T = TypeVar("T")
+
+SQLITE, POSTGRES = DATABASES = "sqlite", "postgresql"
+_SETTINGS = "shared_buffers = 2GB", "max_wal_size = 4GB"
+_AGEING_SETTINGS = "fsync = off", "full_page_writes = off"
+_SQLITE_BYTES = """
+    SELECT (page_count - freelist_count) * page_size
+    FROM pragma_page_count, pragma_freelist_count, pragma_page_size
+"""
+
+
+def create_postgres(network: Path) -> str:
+    """Create a stopped server in the network's folder, and return the URL of its database."""
+    server = ServerDirectory(network / POSTGRES)
+    server.create(postgres.USER)
+    try:
+        return postgres.start_primary(server, server.choose_port(0, get_first_port() + 500))
+    finally:
+        server.stop()
+
+
+@contextmanager
+def run_postgres(network: Path, is_ageing: bool = False) -> Iterator[int | None]:
+    """Run the network's server and yield its process id, or yield None if it has no server."""
+    server = ServerDirectory(network / POSTGRES)
+    if not server.folder.exists():
+        yield None
+        return
+    cluster = postgres.Cluster(server, "primary", server.read_port())
+    settings = _SETTINGS + _AGEING_SETTINGS if is_ageing else _SETTINGS
+    (cluster.data / "postgresql.auto.conf").write_text("\n".join(settings))
+    try:
+        cluster.start()
+        yield dict(server.iter_processes())[cluster.name]
+        cluster.execute_sql("CHECKPOINT")  # it can take longer than a shutdown may
+    finally:
+        server.stop()
+
+
+def run_on_stores(config_file: Path, work: Callable[[Books], Awaitable[T]]) -> T:
+    """Open the database and the keys that a `books.toml` names."""
+
+    async def run() -> T:
+        config = load_config(config_file)
+        books = open_books_reader(config, config_file)
+        with closing(open_vault(config, config_file)) as vault:
+            try:
+                return await work(Books(books.database, books.genesis, vault=vault))
+            finally:
+                await books.database.close()
+
+    return uvloop.run(run())
+
+
+def measure_stored_bytes(config_file: Path) -> int:
+    """Return the size of the books database and the key database, without SQLite's free pages."""
+
+    async def read_postgres_bytes(books: Books) -> int:
+        query = select(func.pg_database_size(func.current_database()))
+        return int(await books.database.read(lambda connection: connection.scalars(query).one()))
+
+    if load_config(config_file).database.startswith(POSTGRES):
+        return run_on_stores(config_file, read_postgres_bytes)
+    total = 0
+    for path in config_file.parent.glob("*.sqlite"):
+        with closing(sqlite3.connect(path, timeout=TIMEOUT_S)) as database:
+            total += database.execute(_SQLITE_BYTES).fetchone()[0]
+    return total
