@@ -1,6 +1,6 @@
 """Gives a bank a history of payments, without the cost of two gateways and their screening.
 
-Each payment is parsed and signed by the gateway's own functions, and settles on the running ledger.
+Each payment is signed by the gateway's own functions, and settles on the running ledger.
 An outgoing one has an assessment from the bank's attester. There are no returns, recalls or instant
 payments. An interruption can leave one batch of messages whose payments never reach the ledger.
 """
@@ -18,6 +18,7 @@ from benches.bank_age.population import (
     FORMER_PEER,
     PARTIES_MIN,
     Size,
+    build_message,
     build_order,
     build_person,
     render_payment,
@@ -29,9 +30,8 @@ from localnet.hub_messages import Order
 from localnet.production import CENTRAL_BANK
 from localnet.waiting import wait_until_async
 from tallystick.common.clock import unix_ms
-from tallystick.network.iso20022.known_shapes import ShapeCache
 from tallystick.network.iso20022.message_commitment import message_root
-from tallystick.network.iso20022.messages import read
+from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.proofs.governance_records import ATTESTER, SETTLEMENT_ACCOUNT
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.eip712 import Digester, Domain
@@ -75,10 +75,16 @@ class PaymentSigner:
         self._vault, self._own, self._other, self._attester = books.keys, own, other, attester
         self._factory, self._terms = TransactionFactory(books.genesis), Terms.of(books.genesis)
         self._digester = Digester(Domain(self._factory.chain, genesis_hash(books.genesis)))
-        self._shapes = ShapeCache()
 
-    def sign(self, order: Order, is_outgoing: bool) -> PastPayment:
-        (message,) = read([render_payment(order)], shapes=self._shapes)
+    def sign(self, orders: Sequence[Order], is_outgoing: bool) -> list[PastPayment]:
+        """Sign orders in one direction."""
+        if not orders:
+            return []
+        (template,) = read([render_payment(orders[0])])
+        messages = [build_message(order, template) for order in orders]
+        return list(map(partial(self._sign_message, is_outgoing), orders, messages))
+
+    def _sign_message(self, is_outgoing: bool, order: Order, message: Message) -> PastPayment:
         accounts = self._own, self._other
         payer, payee = accounts if is_outgoing else accounts[::-1]
         id_, salt = PaymentId(derive_message_key(message)), token_bytes(32)
@@ -131,15 +137,15 @@ class HistoryWriter:
         self._books.keys.should_compress = await self._books.run_query(can_compress)
         for side in Side:
             is_outgoing = side is Side.SENT
-            orders = [choose_order(rng, size, is_outgoing) for _ in numbers[side::2]]
-            payments = [self._signer.sign(order, is_outgoing) for order in orders]
+            orders = [_choose_order(rng, size, is_outgoing) for _ in numbers[side::2]]
+            payments = self._signer.sign(orders, is_outgoing)
             batch = MessageBatch(self._books.keys, self._bank.number, other_bank, side)
             await self._books.database.write(batch.store, payments)
             for transactions in zip(*(payment.transactions for payment in payments), strict=True):
                 await _settle(self._bank.party if is_outgoing else self._other, transactions)
 
 
-def choose_order(rng: Random, size: Size, is_outgoing: bool) -> Order:
+def _choose_order(rng: Random, size: Size, is_outgoing: bool) -> Order:
     other = build_person(FORMER_PEER, rng.randrange(max(size.counterparties, PARTIES_MIN)))
     is_busy = rng.random() < BUSY_CUSTOMER_SHARE
     number = 0 if is_busy else rng.randrange(max(size.customers, PARTIES_MIN))

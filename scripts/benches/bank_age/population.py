@@ -2,7 +2,8 @@
 
 import struct
 import uuid
-from datetime import UTC, datetime
+from dataclasses import replace
+from datetime import UTC, date, datetime
 from hashlib import blake2s
 from itertools import product
 from pathlib import Path
@@ -11,7 +12,17 @@ from typing import NamedTuple
 
 from localnet.gateway import BICS
 from localnet.hub_messages import Order, render_transfer
+from tallystick.common.errors import fail_invariant
 from tallystick.hub import Customer, build_iban
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.values import (
+    Account,
+    Amount,
+    CustomerTransfer,
+    Party,
+    PaymentIds,
+    Remittance,
+)
 
 AGED, PEER, FORMER_PEER = "bank-a", "bank-b", "bank-c"
 """The history's payments are with `FORMER_PEER`, which runs no services."""
@@ -55,14 +66,38 @@ def build_order(rng: Random, customer: Customer, other: Customer, is_outgoing: b
     return Order(str(uuid.uuid4()), debtor, creditor, rng.randrange(1, 100), text)
 
 
-def render_payment(order: Order) -> bytes:
+def render_payment(order: Order, day: date | None = None) -> bytes:
     """Return a pacs.008 with a `TxId` and full addresses."""
-    text = render_transfer(order, datetime.now(UTC).date())
+    text = render_transfer(order, day or datetime.now(UTC).date())
     for party in order.debtor, order.creditor:
         number, start = int(party.iban[-10:]), f"<Nm>{party.name}</Nm><PstlAdr>"
         street = f"<StrtNm>{build_word(number)} Road</StrtNm><BldgNb>{number % 90 + 1}</BldgNb>"
         text = text.replace(start, f"{start}{street}<PstCd>{10_000 + number % 90_000}</PstCd>")
-    return text.replace("<UETR>", f"<TxId>{uuid.uuid4().hex[:20]}</TxId><UETR>").encode()
+    return text.replace("<UETR>", f"<TxId>{order.uetr[-20:]}</TxId><UETR>").encode()
+
+
+def build_message(order: Order, template: Message) -> Message:
+    """Return an order's parsed pacs.008, given another one between the same banks.
+
+    Parsing each message would cost more than signing it.
+    """
+    if not isinstance(template.content, CustomerTransfer):
+        fail_invariant("an invented message is invalid")
+    document = render_payment(order, template.content.settlement_date).rstrip()
+    debtor, creditor, reference = order.debtor, order.creditor, order.reference
+    content = replace(
+        template.content,
+        message_id=order.message_id,
+        created=document.partition(b"<CreDtTm>")[2].partition(b"<")[0].decode(),
+        ids=PaymentIds(f"I{reference}", f"E{reference}", order.uetr[-20:], order.uetr),
+        amount=Amount(order.currency, order.amount_minor),
+        debtor=Party(debtor.name, None, None, (), debtor.town, debtor.country, None),
+        debtor_account=Account(debtor.iban, None, None, None),
+        creditor=Party(creditor.name, None, None, (), creditor.town, creditor.country, None),
+        creditor_account=Account(creditor.iban, None, None, None),
+        remittance=Remittance((order.text,), (), (), ()),
+    )
+    return Message(template.name, 1, None, content, document, reference=order.message_id)
 
 
 def write_customers(path: Path, numbers: range, account: str) -> Path:

@@ -46,7 +46,7 @@ async def bank(tmp_path):
 
 
 async def test_gateway_reads_past_payments_and_finds_the_same_customers(bank):
-    vault, query = bank.vault, bank.database.read
+    vault, query, rng = bank.vault, bank.database.read, Random(1)
     await past_people.add_customers(bank.books, ALDER, bank.settlement.account, range(1))
     past_people.add_counterparties(vault, range(1))
     holders, key = (bank.settlement, bank.birch, bank.attester), LocalSigner.generate()
@@ -54,7 +54,10 @@ async def test_gateway_reads_past_payments_and_finds_the_same_customers(bank):
     parties = build_person(AGED, 0), build_person(FORMER_PEER, 0)
     for side in Side.RECEIVED, Side.SENT:
         is_outgoing = side is Side.SENT
-        payment = signer.sign(build_order(Random(1), *parties, is_outgoing), is_outgoing)
+        others = build_person(AGED, 1), build_person(FORMER_PEER, 1)
+        orders = [build_order(rng, *people, is_outgoing) for people in (others, parties)]
+        _, payment = signer.sign(orders, is_outgoing)
+        assert read([payment.message.canonical]) == (payment.message,)
         await bank.database.write(MessageBatch(vault, ALDER, BIRCH, side).store, [payment])
         id_ = payment.announced.payment
         (copy,) = (await query(interbank_store.fetch_rows, [Key(side, BIRCH, id_)])).values()
