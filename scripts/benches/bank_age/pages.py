@@ -71,12 +71,19 @@ class PageVisits:
         }
         paths = self._list_paths() | self._list_searches()
         results = {
-            label: self._get(path) for label, path in paths.items() if not _DOWNLOAD.search(label)
+            label: self._get_twice(path)
+            for label, path in paths.items()
+            if not _DOWNLOAD.search(label)
         }
         return results | {f"POST {form.path}": self._post(form) for form in self._iter_forms()}
 
     def _find_customer(self, iban: str) -> str:
         return self._find(f"/customers?q={iban}", r"/customers/(\w{32,})")
+
+    def _get_twice(self, path: str) -> Result:
+        """The first request compiles templates and queries, and the second may use a cache."""
+        first, second = self._get(path), self._get(path)
+        return {"first_cpu_ms": first["cpu_ms"]} | second if "cpu_ms" in first else first
 
     def _get(self, path: str) -> Result:
         for user in USERS:

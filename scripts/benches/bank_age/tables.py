@@ -12,6 +12,7 @@ _FORMATS = {
     "memory_mb": "{:,} MB",
     "cpu_s": "{:,.1f} CPU s",
     "cpu_ms": "{:,} CPU ms",
+    "first_cpu_ms": "first {:,}",
     "seconds": "{:,} s",
     "bytes_each": "{:,} B each",
     "size_mb": "{:,} MB",
