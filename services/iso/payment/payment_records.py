@@ -33,14 +33,18 @@ def store_signed(
     signed: Mapping[int, bytes],
     postponed_ids: Collection[bytes],
 ) -> StoredPayments:
-    """Store the payments' customers, evidence, screening requests and signed transactions."""
-    payable = [payment for payment in payments if payment.row.number in signed]
-    excess = capacity.take_places(connection, payable)
-    payments = [payment for payment in payments if payment.row.number not in excess]
+    """Store the payments' customers, evidence, screening requests and signed transactions.
+
+    All instances share the lock of the places, so it is taken last. A payment that does not fit
+    keeps its other records, like one whose message could not be delivered.
+    """
     open_ids = message_store.lock_unsigned_messages(connection, (item.row.key for item in payments))
     payments = [payment for payment in payments if payment.row.key in open_ids]
     keys = store_records(connection, screening, payer, payments, postponed_ids)
-    refused = message_store.store_signed(connection, signed, list(open_ids))
+    payable = [payment for payment in payments if payment.row.number in signed]
+    excess = capacity.take_places(connection, payable)
+    placed_ids = [payment.row.key for payment in payable if payment.row.number not in excess]
+    refused = message_store.store_signed(connection, signed, placed_ids)
     return StoredPayments(refused, excess, keys)
 
 
