@@ -16,7 +16,7 @@ from benches.bank_age.population import AGED
 from localnet.gateway import BICS
 from localnet.hub_messages import Order
 from tallystick.common.clock import unix_ms
-from tallystick.common.errors import require_present
+from tallystick.common.errors import fail_invariant
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.codec import Codec
@@ -117,7 +117,7 @@ class MessageBatch:
             interbank_store.NewMessage(
                 Key(self._side, self._other_bank, payment.announced.payment),
                 payment.root,
-                require_present(payment.message.content, "an invented message is invalid"),
+                payment.message.content or fail_invariant("an invented message is invalid"),
                 payment.announced,
                 acknowledgement,
                 None,

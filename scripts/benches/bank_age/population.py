@@ -17,12 +17,12 @@ from tallystick.hub import Customer, build_iban
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import (
     Account,
-    Amount,
     CustomerTransfer,
     Party,
     PaymentIds,
     Remittance,
 )
+from tallystick.network.iso20022.xml_element import Amount
 
 AGED, PEER, FORMER_PEER = "bank-a", "bank-b", "bank-c"
 """The history's payments are with `FORMER_PEER`, which runs no services."""
