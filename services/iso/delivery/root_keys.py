@@ -95,6 +95,10 @@ class LedgerRootKeys:
                 self._due_banks.remove(bank)
 
     async def _query_validators(self, bank: int) -> RootKeys:
+        """Read and cache a bank's keys. They date from the start of the query, so that a slow one
+        neither extends the life of replaced keys nor overwrites a later result.
+        """
+        started_s = self._clock_s()
         try:
             if await self._wallet.find_bank(bank) is None:
                 raise Refused(RejectReason.BAD_FIELD, f"the network has no bank {bank}")
@@ -104,7 +108,10 @@ class LedgerRootKeys:
                 f"cannot read the keys of bank {bank} from the ledger: {error.sentence}"
             ) from None
         keys = RootKeys(tuple(sorted(reported.keys)), reported.threshold)
-        self._cache[bank] = self._clock_s(), keys
+        read_s, cached_keys = self._cache.get(bank, (started_s, keys))
+        if read_s > started_s:
+            return cached_keys
+        self._cache[bank] = started_s, keys
         return keys
 
     async def list_banks(self) -> Banks:

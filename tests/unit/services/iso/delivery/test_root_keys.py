@@ -38,3 +38,22 @@ async def test_refresh_delays_no_caller_and_its_failure_extends_no_lifetime():
         await roots.fetch_root_keys(1)
     assert [call.args[0] for call in query.await_args_list] == [1, 2, 3, 1, 2, 1]
     assert refresher.cancel()
+
+
+@pytest.mark.parametrize("is_overtaken", [False, True])
+async def test_slow_query_neither_revives_replaced_keys_nor_extends_their_lifetime(is_overtaken):
+    async def respond_slowly(bank):
+        nonlocal now_s
+        now_s = ROOT_KEYS_CACHE_S - 1
+        wallet.badges.fetch_keys = AsyncMock(return_value=NEW)
+        if is_overtaken:
+            await roots.fetch_root_keys(bank)
+        return OLD
+
+    wallet, now_s = AsyncMock(), 0.0
+    wallet.badges.fetch_keys = respond_slowly
+    roots = LedgerRootKeys(wallet, lambda: now_s)
+    assert await roots.fetch_root_keys(1) == (NEW if is_overtaken else OLD)
+    now_s = ROOT_KEYS_CACHE_S
+    assert await roots.fetch_root_keys(1) == NEW
+    assert wallet.badges.fetch_keys.await_count == 1
