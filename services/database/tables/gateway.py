@@ -157,7 +157,7 @@ ALLOWANCES: Final = Table(
 """How many more payments the instances may sign before one counts the held and queued again.
 
 `in_flight` lists the messages that have taken a place and that no count has seen on the ledger.
-Each number is followed by a space.
+Each number is followed by a space. While it is NULL, a count checks every open message.
 """
 
 GATEWAY: Final = Table(

@@ -20,7 +20,7 @@ class StoredPayments(NamedTuple):
     refused: set[int]
     """The numbers of the messages that must not be submitted."""
     excess: set[int]
-    """Those of them that found no place under the ledger's caps. Nothing of them is stored."""
+    """Those of them that found no place under the ledger's caps. They stay unsigned."""
     request_keys: list[bytes]
 
 

@@ -34,6 +34,7 @@ from tallystick.services.iso.payment.free_capacity import (
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.services.iso.store.message_numbers import list_row_numbers
 from tallystick.services.sql.connections import require_primary
+from tallystick.services.sql.session_monitor import is_earlier_release_connected
 
 RECOUNT_MS: Final = 5_000
 """The lifetime of a count. The bank's staff can take places too."""
@@ -113,10 +114,14 @@ class WaitingCapacity:
         if connection.execute(_TAKE, {**payer, **period, **places}).rowcount:
             return set()
         connection.execute(_LOCK, payer)
+        # Release 0.5.0 lists no payments, so the list is rebuilt only after it has stopped.
+        if is_upgrading := is_earlier_release_connected(connection):
+            connection.execute(_SET, {**payer, "in_flight": None})
         headroom, in_flight = self._count_places(self.books.open_snapshot(connection))
         excess = _find_excess(headroom, payments)
         in_flight += list_row_numbers(numbers - excess)
-        values = {"payments": headroom.allowance, "in_flight": _join_numbers(in_flight)}
+        listed = None if is_upgrading else _join_numbers(in_flight)
+        values = {"payments": headroom.allowance, "in_flight": listed}
         connection.execute(_SET, {**payer, **values, "counted_ms": now_ms})
         return excess
 

@@ -2,6 +2,8 @@
 
 import asyncio
 from collections import Counter
+from dataclasses import replace
+from itertools import count
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -16,6 +18,7 @@ from tallystick.services.database.tables.gateway import ALLOWANCES, ANSWERS, MES
 from tallystick.services.iso.messages.queue_terms import QueueTerms
 from tallystick.services.iso.payment import free_capacity, held_rechecks, waiting_capacity
 from tallystick.services.iso.payment.free_capacity import FreeCapacity
+from tallystick.services.iso.payment.payment_records import store_signed
 from tallystick.services.iso.payment.payment_signer import SigningTerms
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.services.iso.payment.waiting_capacity import WaitingCapacity
@@ -141,6 +144,57 @@ async def test_count_expires_and_keeps_only_the_payments_in_flight(bank):
         await bank.database.write(capacity.take_places, [held])
         listed = await bank.database.read(Connection.scalar, select(ALLOWANCES.c.in_flight))
         assert len(listed.split()) == listed_count
+
+
+async def add_payments(bank, number):
+    orders = [make_order(ERIKA, 1) for _ in range(number)]
+    await bank.check(*orders)
+    rows = await bank.database.read(message_store.find_messages, [order.id for order in orders])
+    return [replace(route(order, rows[order.id]), route=Mock()) for order in orders]
+
+
+async def test_count_includes_what_an_earlier_release_signs_until_it_stops(bank, monkeypatch):
+    is_connected = Mock(side_effect=[False, True, False])
+    monkeypatch.setattr(waiting_capacity, "is_earlier_release_connected", is_connected)
+    clock = Mock(side_effect=count(step=waiting_capacity.RECOUNT_MS + 1))
+    capacity = WaitingCapacity(bank.books, ALDER, bank.settlement.account, clock)
+    own, *unlisted = await add_payments(bank, 4)
+    allowances = []
+    for payment in unlisted:
+        await bank.database.write(message_store.store_signed, {payment.row.number: b"signed"})
+        await bank.database.write(capacity.take_places, [own])
+        query = select(ALLOWANCES.c.payments)
+        allowances.append(await bank.database.read(Connection.scalar, query))
+    assert [allowances[0] - allowance for allowance in allowances] == [0, 1, 2]
+    assert await bank.database.read(Connection.scalar, select(ALLOWANCES.c.in_flight))
+
+
+async def test_places_are_taken_last_and_only_placed_payments_are_signed(bank, monkeypatch):
+    async def store(free_holds, *batch):
+        headroom = FreeCapacity(free_capacity.RESERVE + free_holds)
+        monkeypatch.setattr(waiting_capacity, "read_free_capacity", lambda *_: headroom)
+        signed = {payment.row.number: b"new" for payment in batch}
+        records = steps.screening, bank.settlement.account, batch, signed, ()
+        return await bank.database.write(store_signed, steps, *records)
+
+    async def read_signatures():
+        ids = [payment.row.key for payment in payments]
+        rows = await bank.database.read(message_store.find_messages, ids)
+        return [rows[id_].signed for id_ in ids]
+
+    capacity = WaitingCapacity(bank.books, ALDER, bank.settlement.account, lambda: 0)
+    steps = Mock(take_places=Mock(wraps=capacity.take_places))
+    taken, _, late = payments = await add_payments(bank, 3)
+    await bank.database.write(message_store.store_signed, {taken.row.number: b"other"})
+
+    refused, excess, _ = await store(3, *payments)  # two are in flight already
+    assert (refused, excess) == ({taken.row.number, late.row.number}, {late.row.number})
+    last_steps = [name for name, *_ in steps.mock_calls[-2:]]
+    assert last_steps == ["screening.add_outgoing_requests", "take_places"]
+    assert await read_signatures() == [b"other", b"new", None]
+
+    assert not (await store(4, late)).refused
+    assert await read_signatures() == [b"other", b"new", b"new"]
 
 
 async def test_lookup_of_a_hold_is_deferred_until_its_turn_while_books_are_current(
