@@ -1,7 +1,7 @@
 """Compares a message with the evidence about its ledger id.
 
-No other module gives an outgoing payment ACSC or AM05. ACSC needs proof that the payment was made
-for this message, and AM05 needs proof of a different one. Everything else is unproven, and PDNG.
+No other module builds an outgoing payment's ACSC or AM05. ACSC needs proof that the payment was
+made for this message, and AM05 needs proof of a different one. Everything else is unproven (PDNG).
 An operator's resolution counts only where no other evidence decides.
 """
 
