@@ -5,9 +5,9 @@ customer is frozen by a restriction on their ledger account, or by a hit without
 Officers lift the latter by clearing the hit, under the same controls as any other.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from functools import lru_cache
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, NamedTuple
 
 from sqlalchemy import CompoundSelect, Connection, Table, select, union
 
@@ -45,6 +45,17 @@ from tallystick.services.sql.session_monitor import FEATURE_LEVEL_0_5, is_earlie
 
 _OPEN_IDS: Final = select(MESSAGES.c.key).where(MESSAGES.c.due_ms.is_not(None))
 _ID_UNUSED: Final = RejectReason.UNKNOWN_ACCOUNT.number, RejectReason.WRONG_KEYS.number
+
+
+class UnstoppedPayments(NamedTuple):
+    """The result of `find_unstopped_payments`."""
+
+    frozen: dict[bytes, set[bytes]]
+    """The `find_frozen_payments` that can still settle."""
+    has_unknown: bool
+    """Whether a payment can settle whose customer a restore has lost."""
+    paused: dict[bytes, bytes]
+    """The digests of all frozen payments that are paused, by id."""
 
 
 def freeze_customer(
@@ -114,7 +125,7 @@ def read_freeze_state(
         return None
     if is_earlier_release_connected(snapshot.connection, FEATURE_LEVEL_0_5):
         return "pending"  # its gateway would still pay
-    frozen, has_unknown = find_unstopped_payments(snapshot, vault, bank, freezes)
+    frozen, has_unknown, _ = find_unstopped_payments(snapshot, vault, bank, freezes)
     due_accounts = (
         account
         for hit in list_due_freezes(snapshot.connection, vault, bank)
@@ -169,31 +180,43 @@ def find_frozen_payments(
 
 
 def find_unstopped_payments(
-    snapshot: ReadSnapshot, vault: Vault, bank: int, freezes: set[bytes]
-) -> tuple[dict[bytes, set[bytes]], bool]:
-    """Return the `find_frozen_payments` that can still settle, and whether a payment can whose
-    customer a restore has lost.
+    snapshot: ReadSnapshot,
+    vault: Vault,
+    bank: int,
+    freezes: set[bytes],
+    digests: Sequence[bytes] | None = None,
+) -> UnstoppedPayments:
+    """Search the gateway's open payments, or only the pending ones with these digests.
 
     The gateway records a payment's customer, and then reads the freezes before it submits the
     payment. A payment that this snapshot lacks is therefore stopped by all its freezes.
     """
     connection = snapshot.connection
     accounts = list_gateway_accounts(connection)
-    pending = pending_payments.list_pending_payments(snapshot, bank, -1, None)
+    ids = set[bytes]()
+    if digests is None:
+        pending = pending_payments.list_pending_payments(snapshot, bank, -1, None)
+        ids.update(connection.scalars(_OPEN_IDS))
+    else:
+        pending = pending_payments.load_pending_payments(snapshot, bank, digests)
     pending = [item for item in pending if item.payer in accounts and parse_uetr_id(item.id)]
-    ids = {*connection.scalars(_OPEN_IDS), *(payment.id for payment in pending)}
+    ids.update(payment.id for payment in pending)
     recorded = {id_ for id_, payer in load_customer_payments(connection, ids) if payer in accounts}
     frozen = find_frozen_payments(snapshot, vault, bank, recorded, freezes)
     stopped = {row.id for row in _read_ledger_rows(snapshot, frozen) if row.payer in accounts}
     paused = pending_payments.find_paused_digests(snapshot, pending)
-    states = pending_payments.find_pending_hits(snapshot, bank) if frozen else {}
+    states = pending_payments.find_pending_hits(snapshot, bank, digests) if frozen else {}
     for payment in pending:  # Without an uncleared hit, a pause may be about to end.
         if payment.digest not in paused or {*states.get(payment.digest, {}).values()} <= {
             "cleared"
         }:
             stopped.discard(payment.id)
     has_unknown = any(item.id not in recorded and item.digest not in paused for item in pending)
-    return {id_: frozen[id_] for id_ in frozen.keys() - stopped}, has_unknown
+    return UnstoppedPayments(
+        {id_: frozen[id_] for id_ in frozen.keys() - stopped},
+        has_unknown,
+        {item.id: item.digest for item in pending if item.id in frozen and item.digest in paused},
+    )
 
 
 def _read_ledger_rows(snapshot: ReadSnapshot, ids: Collection[bytes]) -> list[Any]:

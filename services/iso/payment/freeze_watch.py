@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 import structlog
@@ -33,8 +34,8 @@ INTERVAL_S: Final = 0.25
 SWEEP_INTERVAL_S: Final = 5.0
 """Shortest interval between two searches for payments while the freezes stay the same."""
 REST_S_PER_PAYMENT: Final = 0.02
-"""How long each open payment delays the next search after one that found nothing, unless a freeze
-widens or its customer has another payment. No paused payment of a frozen customer resumes.
+"""How long each open payment delays the next full search after one that found at most paused
+payments, unless a freeze widens or its customer has another payment. Those are checked meanwhile.
 """
 
 log = structlog.get_logger("iso")
@@ -52,6 +53,7 @@ class FreezeWatch:
     _due_s: float = 0.0
     _scope: tuple[set[object], int] | None = None
     _rest_until_s: float = 0.0
+    _paused_digests: list[bytes] = field(default_factory=list)
 
     async def run(self) -> None:
         """Check after each change to the ledger or the hits, until cancelled."""
@@ -100,19 +102,21 @@ class FreezeWatch:
     def _search_payments(self, snapshot: ReadSnapshot) -> dict[bytes, set[bytes]]:
         """Return the frozen payments that can still settle, with their freezes."""
         vault, bank = self.restrictions.vault, self.restrictions.bank
+        search = partial(
+            customer_freezes.find_unstopped_payments, snapshot, vault, bank, self._freezes
+        )
         rest_s = REST_S_PER_PAYMENT * _count_open_payments(snapshot)
         if rest_s > SWEEP_INTERVAL_S:
             links = read_freeze_links(snapshot.connection, vault, self._freezes)
             keys = [link for link in links if isinstance(link, bytes)]
             scope = links, count_customer_payments(snapshot.connection, keys)
             if scope == self._scope and time.monotonic() < self._rest_until_s:
-                return {}
+                return search(self._paused_digests).frozen if self._paused_digests else {}
             self._scope = scope
         self._rest_until_s = 0.0
-        frozen, has_unknown = customer_freezes.find_unstopped_payments(
-            snapshot, vault, bank, self._freezes
-        )
-        if not (frozen or has_unknown):
+        frozen, has_unknown, paused = search()
+        self._paused_digests = list(paused.values())
+        if frozen.keys() <= paused.keys() and not has_unknown:
             self._rest_until_s = time.monotonic() + rest_s
         return frozen
 

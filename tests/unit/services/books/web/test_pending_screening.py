@@ -2,7 +2,7 @@
 
 import math
 import uuid
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 from msgspec.structs import replace
@@ -14,6 +14,7 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Attest, Restrict, Subject
 from tallystick.network.wire.transactions.controls import Assessment, RestrictionFlag
 from tallystick.network.wire.transactions.instructions import InstructionOption
+from tallystick.services.compliance.cases import pending_payments
 from tallystick.services.compliance.cases.customer_freezes import freeze_customer
 from tallystick.services.compliance.restores.reopening import reopen_decisions
 from tallystick.services.compliance.screening import requests
@@ -29,6 +30,7 @@ from tallystick.services.database.tables.gateway import GATEWAY
 from tallystick.services.database.tables.screening import BLOCKED, REQUESTS
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.decision import ScreeningResult
+from tallystick.services.iso.payment import freeze_watch
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.store.stored_messages import split_subject_ids
 from tallystick.services.personal_data.record_kinds import DataSubject
@@ -147,7 +149,7 @@ def test_queued_payment_without_names_is_paused_until_they_are_clear(gateway):
     assert settle(gateway) == 0
 
 
-def test_clearing_a_hit_does_not_resume_a_frozen_customers_payment(gateway):
+def test_clearing_a_hit_does_not_resume_a_frozen_customers_payment(gateway, monkeypatch):
     scenario, customer = gateway.scenario, gateway.ledger.open(ALDER).account
 
     def restrict(add, lift):
@@ -157,16 +159,31 @@ def test_clearing_a_hit_does_not_resume_a_frozen_customers_payment(gateway):
         )
         scenario.seal("restricted", raw)
 
+    def find_payments_to_cancel():
+        """Return the ids that a crowded gateway finds, and how often it reads every hold."""
+        list_all = pending_payments.list_pending_payments
+        with patch.object(pending_payments, "list_pending_payments", wraps=list_all) as scan:
+            frozen = gateway.run(gateway.harness.books.run_query(watch._search_payments))
+        return list(frozen), scan.call_count
+
+    monkeypatch.setattr(freeze_watch, "_count_open_payments", lambda _: 100_000)
+    watch = freeze_watch.FreezeWatch(Mock(vault=gateway.vault, bank=ALDER), None, int, {customer})
     id_ = queue_clear_payment(gateway, 1_00)
     row = CustomerPayment(id_, gateway.account.account, ALDER, None, "USD", 1, 0, account=customer)
     write(gateway, add_customer_payments, [row])
     store_name(gateway, id_, "Dorran Maelwick")
     gateway.bank.publish("Dorran Maelwick")
     restrict(int(RestrictionFlag.NO_DEBITS), 0)
+    gateway.work(1)
+    assert find_payments_to_cancel() == ([], 1)
+    assert find_payments_to_cancel() == ([], 0)
     gateway.bank.decide("Dorran Maelwick", "clear_hit")
     assert settle(gateway, 1_00) == 1_00
+    assert find_payments_to_cancel() == ([id_], 0)
     restrict(0, int(RestrictionFlag.NO_DEBITS))
     assert settle(gateway) == 0
+    gateway.work(1)
+    assert find_payments_to_cancel() == ([], 0)
 
 
 def test_running_service_finds_a_pending_payments_lost_hit_again(gateway):
