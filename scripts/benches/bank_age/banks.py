@@ -40,7 +40,8 @@ SERVICES = BOOKS, FRAUD, GATEWAY
 MEMORY_MB_MAX = {BOOKS: BOOKS_MEMORY_MB, FRAUD: FRAUD_MEMORY_MB, GATEWAY: BOOKS_MEMORY_MB}
 FUNDS = "5000000.00"
 POLL_S = 1.0
-_EXIT_WARNINGS = 3
+_WARNING_EXIT_CODES = {"bank-check": 3, "fraud-status": 1}
+"""The backup is on the bank's own disk, and the invented payments drift."""
 
 
 class _FoundedBank(ProductionBank):
@@ -153,7 +154,7 @@ class Bank:
         limit_mb = MEMORY_MB_MAX[FRAUD if words[0] == "fraud" else BOOKS]
         log = self.party.folder / f"{words[0]}-{words[1]}.log"
         log.unlink(missing_ok=True)
-        exit_codes = (0, _EXIT_WARNINGS) if words == ("bank", "check") else (0,)
+        exit_codes = 0, _WARNING_EXIT_CODES.get(log.stem, 0)
         program = program or release_command(self.party.python)
         return measure_command(
             log, limit_mb, *words, cwd=self.party.folder, exit_codes=exit_codes, program=program

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from datetime import date
 from functools import partial
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, text
 
 from benches.bank_age import commands
 from benches.bank_age.banks import SERVICES, Bank
@@ -35,6 +35,7 @@ from localnet.waiting import wait_until_async
 from tallystick.common.address import HostPort
 from tallystick.deploy.bank.services import BOOKS, FRAUD, GATEWAY
 from tallystick.deploy.settings_edits import apply_edits
+from tallystick.services.database.read_snapshot import Books
 
 DATABASE = "PostgreSQL"
 SAMPLE_S = 2.0
@@ -206,24 +207,20 @@ class BankJobs:
     async def measure_migration(self) -> Result:
         config = self.bank.layout.books_config
 
-        def undo(connection: Connection) -> None:
-            for statement in _UNDO_MIGRATIONS:
-                connection.exec_driver_sql(statement)
+        async def undo(books: Books) -> None:
+            for statement in _UNDO_MIGRATIONS:  # two table locks could deadlock with a service
+                await books.database.write(Connection.exec_driver_sql, statement)
 
-        def drop_copies(connection: Connection) -> None:
-            query = "SELECT indexname FROM pg_indexes WHERE indexname ~ '_again$'"
-            for name in connection.exec_driver_sql(query).scalars().all():
-                connection.exec_driver_sql(f"DROP INDEX {name}")
+        async def drop_copies(books: Books) -> None:
+            query = text("SELECT indexname FROM pg_indexes WHERE indexname ~ '_again$'")
+            while name := await books.database.read(lambda connection: connection.scalar(query)):
+                await books.database.write(Connection.exec_driver_sql, f"DROP INDEX {name}")
 
-        await asyncio.to_thread(
-            run_on_stores, config, lambda books: books.database.write_durably(undo)
-        )
+        await asyncio.to_thread(run_on_stores, config, undo)
         figures = await self.run_beside_payments(
             self.bank.run, "books", "migrate", commands.BOOKS_CONFIG
         )
-        await asyncio.to_thread(
-            run_on_stores, config, lambda books: books.database.write_durably(drop_copies)
-        )
+        await asyncio.to_thread(run_on_stores, config, drop_copies)
         return {"books migrate": figures}
 
     async def measure_failover(self) -> Result:
