@@ -54,6 +54,7 @@ class FreezeWatch:
     _scope: tuple[set[object], int] | None = None
     _rest_until_s: float = 0.0
     _paused_digests: list[bytes] = field(default_factory=list)
+    """The frozen payments that the last full search found paused."""
 
     async def run(self) -> None:
         """Check after each change to the ledger or the hits, until cancelled."""
@@ -100,7 +101,9 @@ class FreezeWatch:
         await books.database.write(message_store.reschedule, numbers, self.now_ms())
 
     def _search_payments(self, snapshot: ReadSnapshot) -> dict[bytes, set[bytes]]:
-        """Return the frozen payments that can still settle, with their freezes."""
+        """Return the frozen payments that can still settle, with their freezes. Omit the paused
+        ones, because the ledger declines their cancellation.
+        """
         vault, bank = self.restrictions.vault, self.restrictions.bank
         search = partial(
             customer_freezes.find_unstopped_payments, snapshot, vault, bank, self._freezes
@@ -111,14 +114,19 @@ class FreezeWatch:
             keys = [link for link in links if isinstance(link, bytes)]
             scope = links, count_customer_payments(snapshot.connection, keys)
             if scope == self._scope and time.monotonic() < self._rest_until_s:
-                return search(self._paused_digests).frozen if self._paused_digests else {}
+                return _omit_paused(search(self._paused_digests)) if self._paused_digests else {}
             self._scope = scope
         self._rest_until_s = 0.0
-        frozen, has_unknown, paused = search()
-        self._paused_digests = list(paused.values())
-        if frozen.keys() <= paused.keys() and not has_unknown:
+        payments = search()
+        self._paused_digests = list(payments.paused.values())
+        frozen = _omit_paused(payments)
+        if not (frozen or payments.has_unknown):
             self._rest_until_s = time.monotonic() + rest_s
         return frozen
+
+
+def _omit_paused(payments: customer_freezes.UnstoppedPayments) -> dict[bytes, set[bytes]]:
+    return {id_: freezes for id_, freezes in payments.frozen.items() if id_ not in payments.paused}
 
 
 def _count_open_payments(snapshot: ReadSnapshot) -> int:

@@ -229,7 +229,7 @@ def test_crowded_gateway_searches_again_when_a_freeze_covers_more(staff, bank, m
         staff.run(watch._stop_payments())
         return search.call_count
 
-    search = Mock(return_value=({}, False, {}))
+    search = Mock(return_value=freeze_watch.customer_freezes.UnstoppedPayments({}, False, {}))
     monkeypatch.setattr(freeze_watch.customer_freezes, "find_unstopped_payments", search)
     monkeypatch.setattr(freeze_watch, "SWEEP_INTERVAL_S", 0)
     monkeypatch.setattr(freeze_watch, "_count_open_payments", lambda _: 100_000)

@@ -179,7 +179,9 @@ def test_clearing_a_hit_does_not_resume_a_frozen_customers_payment(gateway, monk
     assert find_payments_to_cancel() == ([], 0)
     gateway.bank.decide("Dorran Maelwick", "clear_hit")
     assert settle(gateway, 1_00) == 1_00
-    assert find_payments_to_cancel() == ([id_], 0)
+    assert find_payments_to_cancel() == ([], 0)  # the ledger would decline
+    with patch.object(pending_payments, "find_paused_digests", return_value=set()):
+        assert find_payments_to_cancel() == ([id_], 0)
     restrict(0, int(RestrictionFlag.NO_DEBITS))
     assert settle(gateway) == 0
     gateway.work(1)
