@@ -21,7 +21,6 @@ from tallystick.services.personal_data.online_scrub import scrub_online
 from tallystick.services.personal_data.person_keys import PEOPLE, SCRUBS_DUE
 from tallystick.services.personal_data.record_kinds import After, RecordKind
 from tallystick.services.personal_data.vault import KEY_CACHE_S, Vault
-from tallystick.services.sql.session_monitor import is_earlier_release_connected
 
 PURGE_DELAY_DAYS: Final = 28
 """Time from an erasure to its purge. Backups of the keys are kept for about as long."""
@@ -73,16 +72,8 @@ async def scrub_unless_deferred(books: Books) -> None:
 
 
 async def scrub_keys(books: Books) -> None:
-    """Scrub a key database of any size now, if that is due.
-
-    Raises `OperationalError` beside release 0.5.0, whose backups would include the drafts' keys.
-    """
+    """Scrub a key database of any size now, if that is due."""
     await scrub_unless_deferred(books)
-    is_due = await asyncio.to_thread(has_key_traces, books.keys)
-    if is_due and await books.database.write(is_earlier_release_connected):
-        raise OperationalError(
-            "erased keys cannot be scrubbed while an earlier release is running; finish the upgrade"
-        )
     await scrub_online(books.keys.keys)
 
 

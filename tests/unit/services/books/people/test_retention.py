@@ -214,15 +214,6 @@ async def test_unfinished_purge_does_not_skip_a_later_erasure(bank, monkeypatch,
     assert not purge.has_key_traces(bank.vault)
 
 
-async def test_no_key_table_is_copied_beside_an_earlier_release(bank, monkeypatch):
-    monkeypatch.setattr(purge, "PROMPT_SCRUB_KEYS_MAX", 0)
-    monkeypatch.setattr(purge, "is_earlier_release_connected", lambda _: True)
-    bank.vault.destroy_keys(bank.vault.search_persons(ERIKA[1]))
-    with pytest.raises(OperationalError, match="finish the upgrade"):
-        await purge.scrub_keys(bank.books)
-    assert purge.has_key_traces(bank.vault)
-
-
 async def test_failed_scrub_is_reported_after_the_other_steps(bank, monkeypatch):
     monkeypatch.setattr(purge, "scrub_online", Mock(side_effect=OperationalError("disk full")))
     await advance(bank)
