@@ -13,6 +13,7 @@ from sqlalchemy import (
     FromClause,
     Select,
     and_,
+    any_,
     case,
     func,
     literal_column,
@@ -20,6 +21,7 @@ from sqlalchemy import (
     or_,
     select,
 )
+from sqlalchemy.dialects.postgresql import array
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.transactions import Issue
@@ -49,15 +51,21 @@ def list_assets_with_entries(snapshot: ReadSnapshot, account: int) -> list[int]:
 
 
 def entry_join_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
-    """Return the SQL condition that joins an entry to the row of its leg in `payments`."""
+    """Return the SQL condition that looks up the row of an entry's leg in `payments`."""
     entries, payments = snapshot.tables.entries.c, snapshot.tables.payments.c
     leg = entries.side.bitwise_rshift(literal_column("1"))
-    return and_(payments.position == entries.position, payments.leg == leg)
+    if snapshot.connection.dialect.name != "postgresql":
+        return and_(payments.position == entries.position, payments.leg == leg)
+    # ANY rules out hash and merge joins, which read all payments for a page of a busy account.
+    is_same_position = payments.position == any_(array([entries.position]))
+    # With `=`, the planner expects one entry in 200 to match, and sorts a whole range for one page.
+    return and_(is_same_position, payments.leg.between(leg, leg))
 
 
 def payer_entry_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
     """Return a SQL condition for the entries on the payer's side of a leg."""
-    return snapshot.tables.entries.c.side.bitwise_and(literal_column("1")) == PAYER
+    # PostgreSQL would underestimate `= PAYER` as it does `=` in `entry_join_condition`.
+    return snapshot.tables.entries.c.side.bitwise_and(literal_column("1")) != PAYEE
 
 
 def iter_entry_ranges(

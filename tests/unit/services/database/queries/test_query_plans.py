@@ -166,6 +166,17 @@ def test_no_query_fully_scans_large_table(ask: RunQuery, name: str) -> None:
     assert ask(find_full_scans, query_function, arguments) == []
 
 
+def test_history_looks_up_its_payments_however_costly_that_seems(ask: RunQuery) -> None:
+    """PostgreSQL prefers other joins for an account that has most of the payments."""
+
+    def find_scans(snapshot: ReadSnapshot) -> list[str]:
+        if snapshot.connection.dialect.name == "postgresql":
+            snapshot.connection.exec_driver_sql("SET LOCAL enable_nestloop = off")
+        return find_full_scans(snapshot, history, (BANK_VIEWER, ALICE, PaymentQuery()))
+
+    assert [scan for scan in ask(find_scans) if "payments" in scan.splitlines()[0]] == []
+
+
 def test_full_scan_is_detected(ask: RunQuery) -> None:
     def query_large_payments(snapshot: ReadSnapshot) -> None:
         payments_table = snapshot.tables.payments
