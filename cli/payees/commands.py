@@ -211,7 +211,7 @@ def import_(
     """Import payees from a file.
 
     If any line is invalid, nothing is imported. Importing the same file again creates no
-    duplicates. More than 10,000 rows are checked first, and then imported in batches.
+    duplicates. Large files are checked first, and then imported in batches.
     """
     payees = parse_payees(read_size_limited_file(file, FILE_BYTES_MAX), encoding, FILE_ROWS_MAX)
     _exit_on_errors(file, payees.errors, json)

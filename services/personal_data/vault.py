@@ -14,6 +14,7 @@ and erased.
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
 from hashlib import blake2b
 from os import urandom
 from pathlib import Path
@@ -52,6 +53,7 @@ from tallystick.services.personal_data.person_keys import (
     SECRETS,
     STORES,
 )
+from tallystick.services.sql.batches import batched
 
 PersonId = NewType("PersonId", bytes)
 """The opaque id of a data subject: 16 random bytes."""
@@ -193,8 +195,10 @@ class Vault:
         cache = self._get_cache()  # before the read, so that no key outlives `KEY_CACHE_S`
         found = self.keys.read(lambda keys: persons.find_owners(keys, cipher, distinct))
         owners = {marks: owner for marks, owner in zip(distinct, found, strict=True) if owner}
-        if new_sets := [marks for marks in distinct if marks not in owners]:
-            created = self.keys.write(lambda keys: persons.register_people(keys, cipher, new_sets))
+        # A payment that names a new person waits for only one of these transactions.
+        for new_sets in batched([marks for marks in distinct if marks not in owners]):
+            register = partial(persons.register_people, cipher=cipher, mark_sets=new_sets)
+            created = self.keys.write(register)
             owners.update(zip(new_sets, created, strict=True))
         if len(cache.keys) + len(owners) <= KEY_CACHE_MAX:
             cache.keys.update({owner.id: owner.key for owner in owners.values()})
@@ -272,9 +276,15 @@ class Vault:
 
     def find_own_ids(self, marks: Iterable[str]) -> list[bytes]:
         """Return the id of each of these unique identifiers that is known, in order."""
-        cipher, marks = self.cipher_for_identifiers, list(marks)
+        marks = list(marks)
+        ids = self.find_ids_by_mark(marks)
+        return [ids[mark] for mark in marks if mark in ids]
+
+    def find_ids_by_mark(self, marks: Collection[str]) -> dict[str, bytes]:
+        """Return the same ids by identifier."""
+        cipher = self.cipher_for_identifiers
         owners = self.keys.read(lambda keys: persons.fetch_owners(keys, cipher, marks))
-        return [owners[mark].id for mark in marks if mark in owners]
+        return {mark: owner.id for mark, owner in owners.items()}
 
     def find_linked_ids(self, keys: Collection[bytes | str]) -> account_links.LinkedIds:
         """Return the ids and ledger accounts behind each person id or account identifier."""

@@ -30,7 +30,9 @@ FILE_ROWS_MAX: Final = 1_000_000
 FILE_BYTES_MAX: Final = 256 * 1024 * 1024
 """Enough for `FILE_ROWS_MAX` rows with every column."""
 BATCH_ROWS: Final = 1_000
-"""Number of payees in such a batch. On SQLite, payments wait while one is written."""
+"""Number of payees in such a batch. On SQLite, payments wait while one is written. On PostgreSQL,
+hits and approvals wait for a batch of customers.
+"""
 FIELDS: Final = ("name", "account", "iban", "bic", "number")
 
 _HEADER_SYNONYMS: Final[Mapping[str, str]] = MappingProxyType(
@@ -128,7 +130,8 @@ def parse_payees(content: bytes, encoding: str = "", rows_max: int = PAYEES_MAX)
 
 def split_into_batches(lines: Sequence[PayeeLine]) -> list[list[PayeeLine]]:
     """Split a file that is too large for one request. The rows of an account stay together."""
-    if len(lines) <= PAYEES_MAX:
+    has_customers = any(line.texts.get("customer_number") for line in lines[:PAYEES_MAX])
+    if len(lines) <= (BATCH_ROWS if has_customers else PAYEES_MAX):
         return [list(lines)]
     groups: dict[str, list[PayeeLine]] = defaultdict(list)
     for line in lines:

@@ -245,10 +245,12 @@ async def add_payees(
         author = conceal_principal(vault, viewer.name)
         has_customers = any(payee.customer_number for payee in new_payees)
         if has_customers:
-            _begin_customer_import(connection, bank)
+            _require_finished_upgrade(connection)
+        if changes_customers := has_customers and not check:
+            lock_access_log_head(connection, bank)  # waits for other imports, and for freezes
         with (
             extend_freezes(connection, vault, bank, list_subject_identifiers(bank, new_payees))
-            if has_customers and not check
+            if changes_customers
             else nullcontext()
         ):
             result = payees.add_payees(
@@ -263,22 +265,20 @@ async def add_payees(
                 check=check,
                 additional=additional,
             )
-        if has_customers and result.added and not check:
+        if changes_customers and result.added:
             _record_customer_import(connection, vault, viewer, result, now_ms)
         return result
 
     return await books.database.write_durably(store_payees)
 
 
-def _begin_customer_import(connection: Connection, bank: int) -> None:
-    """Wait for the bank's other imports, or raise `Refused` during an upgrade."""
+def _require_finished_upgrade(connection: Connection) -> None:
     if is_earlier_release_connected(connection):
         raise Refused(
             RejectReason.FORBIDDEN,
             "A service of an earlier release is still running, and would ignore customer numbers. "
             "Upgrade it, and then import them.",
         )
-    lock_access_log_head(connection, bank)
 
 
 def _record_customer_import(

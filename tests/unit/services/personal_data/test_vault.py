@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from hashlib import sha256
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from sqlalchemy import delete
@@ -31,6 +32,7 @@ from tallystick.services.personal_data.tables import (
     unlink_records,
 )
 from tallystick.services.personal_data.vault import KEY_CACHE_S, CorruptRecord, SubjectErased, Vault
+from tallystick.services.sql import batches
 from tallystick.services.sql.connections import open_database
 from tests.books.keys import create_vault
 from tests.unit.network.iso20022.samples import sample_document
@@ -358,3 +360,13 @@ def test_compressed_record_is_smaller_and_its_format_is_authenticated(vault, ope
 
 def test_compression_dictionary_never_changes():
     assert sha256(compression.DICTIONARY).hexdigest()[:16] == "0a26c085629f6038"
+
+
+def test_many_people_are_registered_and_merged_in_short_transactions(vault, monkeypatch):
+    monkeypatch.setattr(batches, "VALUES_PER_QUERY_MAX", 2)
+    monkeypatch.setattr(vault.keys, "write", Mock(wraps=vault.keys.write))
+    first, second, merged = vault.get_or_create_persons(
+        [["iban:1"], ["iban:2"], ["iban:1", "iban:2"]]
+    )
+    assert vault.keys.write.call_count == 2
+    assert set(vault.get_ids_and_identifiers(merged)[0]) == {first, second}

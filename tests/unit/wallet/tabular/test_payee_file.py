@@ -229,3 +229,10 @@ def test_batches_keep_the_holders_of_an_account_together():
     texts = {"iban": "", "number": "", "account": ACCOUNT_A}
     ada, bo = (PayeeLine(0, texts | {"name": name, "customer_number": name}) for name in "AB")
     assert split_into_batches([ada, *lines, bo])[0][:2] == [ada, bo]
+
+
+def test_customers_are_split_above_the_batch_size():
+    rows = ({"iban": f"DE{index}", "customer_number": "7"} for index in range(BATCH_ROWS + 1))
+    lines = [PayeeLine(index, texts) for index, texts in enumerate(rows)]
+    assert split_into_batches(lines[:-1]) == [lines[:-1]]
+    assert split_into_batches(lines) == [lines[:-1], lines[-1:]]
