@@ -34,21 +34,21 @@ from tallystick.services.database.queries.periods import get_block_time_ms
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.view_models import AsOf, IndexedPayment
 from tallystick.services.database.visibility import Viewer
-from tallystick.services.personal_data.identifiers import fold_text
+from tallystick.services.personal_data.identifiers import fold_text, normalize_account_number
 from tallystick.wallet.core.reformatted_ids import iter_former_spellings
 
 GROUP_SIZE_MAX: Final = 20
 """Maximum number of results per group."""
-SCAN_ROUNDS_MAX: Final = 20
-"""How many times a search continues automatically while it lacks results. Covers about 130,000
+SCAN_ROUNDS_MAX: Final = 5
+"""How many times a search continues automatically while it lacks results. Covers about 33,000
 payments.
 """
 
 _QUOTED: Final = re.compile(r"[\"“„«]\s*([^\"“”„«»]+?)\s*[\"“”»]")
 
 PAGES: Final = PageTable()
-PAGES_SCANNED_MAX: Final = 10
-"""Pages scanned per request, for a total of up to 2,000 payments."""
+PAGES_SCANNED_MAX: Final = 5
+"""Pages scanned per request, for a total of up to 1,000 payments."""
 BYTES_MIN: Final = 3
 """Minimum length of the search text in UTF-8: three Latin letters or one Chinese character. Shorter
 text would match almost everything.
@@ -227,8 +227,9 @@ def search_partial_matches(
 
 
 def _build_matcher(search_text: str) -> Callable[[IndexedPayment], bool]:
-    """Return a predicate that matches a payment by an abbreviated id, or by all search terms."""
+    """Return a predicate that matches a payment by an abbreviated id, an account or all terms."""
     terms = search_text.split()
+    account_number = normalize_account_number(search_text)
     id_match = _ABBREVIATED_ID.fullmatch(search_text)
 
     def is_match(payment: IndexedPayment) -> bool:
@@ -243,6 +244,9 @@ def _build_matcher(search_text: str) -> Callable[[IndexedPayment], bool]:
                 return True
         texts = [payment.reference, payment.gateway_reason, *(party.name for party in parties)]
         if (message := payment.message) is not None:
+            accounts = message.debtor.account, message.creditor.account
+            if account_number and account_number in map(normalize_account_number, accounts):
+                return True
             texts += [message.end_to_end_id, message.reference]
             texts += [message.debtor.name, message.creditor.name]
         searchable_text = " ".join(map(fold_text, filter(None, texts)))

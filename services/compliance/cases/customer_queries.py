@@ -37,11 +37,13 @@ from tallystick.services.database.queries.customer_names import (
     NameSource,
     list_claimed_names,
     name_customer,
+    name_customers,
 )
 from tallystick.services.database.queries.customers import (
     BankCustomer,
     iter_customer_entries,
     load_customer,
+    load_customers,
 )
 from tallystick.services.database.queries.name_lookup import parties_by_number
 from tallystick.services.database.queries.payee_names import attach_payee_names
@@ -173,12 +175,11 @@ def _name_customers(
 ) -> list[NamedCustomer]:
     """Return the first page of the customers that have these keys."""
     customers: dict[bytes, NamedCustomer] = {}
-    for key in keys:
-        with suppress(Refused):
-            named, _ = require_customer(snapshot, bank, key)
-            customers[named.id] = named
-        if len(customers) == PAGE_SIZE:
-            break
+    remaining_keys = iter(keys)
+    while batch := list(islice(remaining_keys, PAGE_SIZE - len(customers))):
+        candidates = load_customers(snapshot, bank, batch).values()
+        names = name_customers(snapshot, bank, [(customer, END_MS) for customer in candidates])
+        customers |= {named.id: named for named in names if named}
     return list(customers.values())
 
 

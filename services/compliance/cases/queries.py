@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain
 from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Connection, Row, Select, func, or_, select, tuple_, union
@@ -54,7 +55,7 @@ from tallystick.services.database.queries.bank_accounts import list_pooled_accou
 from tallystick.services.database.queries.customer_names import (
     NamedCustomer,
     NameSource,
-    find_customer_name,
+    find_customer_names,
 )
 from tallystick.services.database.queries.customers import (
     BankCustomer,
@@ -259,11 +260,15 @@ def _load_case_customers(
     query = query.group_by(*pairs).order_by(func.min(ALERTS.c.number))
     for number, person in snapshot.connection.execute(query):
         people[number].append(person)
+    lookups = {
+        row.number: [(person, row.opened_ms) for person in people.get(row.number, ()) if person]
+        for row in rows
+    }
+    names = find_customer_names(snapshot, bank, set(chain.from_iterable(lookups.values())))
     customers: dict[int, tuple[NamedCustomer, ...]] = {}
     for row in rows:
-        ids = dict.fromkeys(filter(None, people.get(row.number, ())))
-        names = (find_customer_name(snapshot, bank, person, row.opened_ms) for person in ids)
-        customers[row.number] = tuple(dict.fromkeys(filter(None, names)))
+        own_names = (names[lookup] for lookup in lookups[row.number])
+        customers[row.number] = tuple(dict.fromkeys(filter(None, own_names)))
         if (
             (party := parties.get(row.account))
             and party.participant == bank

@@ -6,11 +6,12 @@ A customer's key is one of their ledger accounts, or the vault's id for their cu
 one of their hub accounts.
 """
 
-from collections.abc import Collection, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from heapq import merge
 from typing import Any, Final, NamedTuple
 
-from sqlalchemy import ColumnElement, Select, func, or_, select, true, tuple_
+from sqlalchemy import ColumnElement, Select, bindparam, func, or_, select, true, tuple_
 
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, Cause, Status
@@ -45,15 +46,18 @@ from tallystick.services.personal_data.holdings import (
     read_customer_holdings,
 )
 from tallystick.services.personal_data.identifiers import ACCOUNT, NAME, ledger_account_identifier
-from tallystick.services.personal_data.payee_directory import fetch_entries, find_entries
+from tallystick.services.personal_data.name_index import read_identifiers
+from tallystick.services.personal_data.payee_directory import Entry, fetch_entries, find_entries
 from tallystick.services.personal_data.payee_entry import Payee
 from tallystick.services.personal_data.person_keys import ID_BYTES
-from tallystick.services.personal_data.vault import Vault
 
 PENDING_MS_MAX: Final = 14 * DAY_MS
 """The longest that a gateway's payment can wait for an approval, and then on the ledger."""
 BATCH_SIZES: Final = 200, 500
 """The number of rows in the first read of an index range, and in each later one."""
+_FIRST_PAYMENT_MS: Final = select(func.min(CUSTOMER_PAYMENTS.c.time_ms)).where(
+    CUSTOMER_PAYMENTS.c.person == bindparam("person")
+)
 
 
 class BankCustomer(NamedTuple):
@@ -131,25 +135,61 @@ def load_customer(snapshot: ReadSnapshot, bank: int, key: bytes) -> BankCustomer
 
     An account stands for its holder only if nobody else has held it.
     """
-    connection = snapshot.connection
-    holders = [row for row in read_account_holdings(connection, [key]) if row.bank == bank]
-    holders = [row for row in holders if row.is_stated]
-    customer_id = holders[0].customer if _has_one_holder(snapshot, key, holders) else key
-    rows = [row for row in read_customer_holdings(connection, [customer_id]) if row.bank == bank]
-    if rows and snapshot.vault:
-        return _load_holder(snapshot, snapshot.vault, rows)
-    return _load_account(snapshot, bank, key)._replace(holdings=tuple(holders))
+    return load_customers(snapshot, bank, [key])[key]
+
+
+def load_customers(
+    snapshot: ReadSnapshot, bank: int, keys: Iterable[bytes]
+) -> dict[bytes, BankCustomer]:
+    """Do `load_customer` for many keys, reading their rows together."""
+    holders: dict[bytes, list[Holding]] = {key: [] for key in keys}
+    for row in read_account_holdings(snapshot.connection, holders):
+        if row.bank == bank and row.is_stated:
+            holders[row.account].append(row)
+    ids = {
+        key: rows[0].customer if _has_one_holder(snapshot, key, rows) else key
+        for key, rows in holders.items()
+    }
+    numbered = _load_holders(snapshot, bank, set(ids.values()))
+    unnumbered = _load_accounts(snapshot, bank, [key for key in ids if ids[key] not in numbered])
+    return {
+        key: numbered.get(ids[key]) or unnumbered[key]._replace(holdings=tuple(rows))
+        for key, rows in holders.items()
+    }
 
 
 def _has_one_holder(snapshot: ReadSnapshot, key: bytes, rows: Sequence[Holding]) -> bool:
     if len({row.customer for row in rows}) != 1 or not any(row.is_current for row in rows):
         return False
-    query = select(func.min(CUSTOMER_PAYMENTS.c.time_ms)).where(CUSTOMER_PAYMENTS.c.person == key)
-    first_ms = snapshot.connection.scalar(query)
+    first_ms = snapshot.connection.scalar(_FIRST_PAYMENT_MS, {"person": key})
     return first_ms is None or any(row.covers(first_ms) for row in rows)
 
 
-def _load_holder(snapshot: ReadSnapshot, vault: Vault, rows: Sequence[Holding]) -> BankCustomer:
+def _load_holders(
+    snapshot: ReadSnapshot, bank: int, ids: Iterable[bytes]
+) -> dict[bytes, BankCustomer]:
+    """Return the customers among these ids that have a customer number."""
+    holdings = defaultdict[bytes, list[Holding]](list)
+    for row in read_customer_holdings(snapshot.connection, ids):
+        if row.bank == bank:
+            holdings[row.customer].append(row)
+    if not (holdings and snapshot.vault):
+        return {}
+    entry_ids = {row.entry for rows in holdings.values() for row in rows}
+    entries = fetch_entries(snapshot.connection, snapshot.vault, list(entry_ids))
+    entry_by_id = {entry.id: entry for entry in entries}
+    pooled = list_pooled_accounts(snapshot, bank)
+    return {
+        id_: _load_holder(snapshot, rows, entry_by_id, pooled) for id_, rows in holdings.items()
+    }
+
+
+def _load_holder(
+    snapshot: ReadSnapshot,
+    rows: Sequence[Holding],
+    entry_by_id: Mapping[bytes, Entry],
+    pooled: set[bytes],
+) -> BankCustomer:
     """Return the customer who has these holdings. Their current entries come first."""
     bank, customer_id = rows[0].bank, rows[0].customer
     keys = sorted({row.account for row in rows if row.is_stated})
@@ -157,8 +197,8 @@ def _load_holder(snapshot: ReadSnapshot, vault: Vault, rows: Sequence[Holding]) 
     accounts = set(keys).difference(people)
     for account in accounts & {row.account for row in rows if row.is_current}:
         accounts.update(list_customer_accounts(snapshot, account))
-    accounts -= list_pooled_accounts(snapshot, bank)
-    entries = fetch_entries(snapshot.connection, vault, list({row.entry for row in rows}))
+    accounts -= pooled
+    entries = [entry_by_id[id_] for id_ in entry_by_id.keys() & {row.entry for row in rows}]
     entries.sort(key=lambda entry: (entry.ended_ms is None, entry.id), reverse=True)
     payees = tuple(entry.payee for entry in entries)
     return BankCustomer(
@@ -166,26 +206,61 @@ def _load_holder(snapshot: ReadSnapshot, vault: Vault, rows: Sequence[Holding]) 
     )
 
 
-def _load_account(snapshot: ReadSnapshot, bank: int, key: bytes) -> BankCustomer:
-    vault, is_person = snapshot.vault, len(key) == ID_BYTES
+def _load_accounts(
+    snapshot: ReadSnapshot, bank: int, keys: Sequence[bytes]
+) -> dict[bytes, BankCustomer]:
+    """Return what the bank knows of accounts that stand for no customer number."""
+    people = {key for key in keys if len(key) == ID_BYTES}
+    own_marks = read_identifiers(snapshot.vault, people) if snapshot.vault else {}
+    marks = {key: sorted(own_marks.get(key, ())) for key in keys}
+    hub_marks = {
+        key: [mark for mark in marks[key] if not mark.startswith((NAME, ACCOUNT))] for key in keys
+    }
+    payees = _find_payees(snapshot, bank, hub_marks)
+    candidates = {
+        key: [payee.account for payee in payees[key]] if key in people else [key] for key in keys
+    }
+    accounts = _select_own_accounts(snapshot, bank, candidates)
+    ledger_marks = {key: list(map(ledger_account_identifier, accounts[key])) for key in keys}
+    for key, ledger_payees in _find_payees(snapshot, bank, ledger_marks).items():
+        payees[key] = list(dict.fromkeys(payees[key] + ledger_payees))
+        listed_marks = [mark for payee in payees[key] for mark in payee.unique_identifiers]
+        marks[key] = listed_marks + marks[key] + ledger_marks[key]
+    all_marks = set[str]().union(*marks.values())
+    ids = snapshot.vault.find_ids_by_mark(all_marks) if snapshot.vault and all_marks else {}
+    customers = {}
+    for key in keys:
+        own_ids = dict.fromkeys(ids[mark] for mark in marks[key] if mark in ids)
+        customers[key] = BankCustomer(bank, accounts[key], tuple(own_ids), tuple(payees[key]))
+    return customers
 
-    def find_payees(marks: Collection[str]) -> list[Payee]:
-        matches = find_entries(snapshot.connection, vault, bank, marks) if vault else {}
-        return [entry.payee for entries in matches.values() for entry in entries]
 
-    marks = vault.list_own_identifiers(key) if vault and is_person else []
-    payees = find_payees([mark for mark in marks if not mark.startswith((NAME, ACCOUNT))])
-    accounts: tuple[bytes, ...] = ()
-    for account in [payee.account for payee in payees] if is_person else [key]:
-        owner = load_parties_by_account(snapshot, [account]).get(account)
-        pooled = list_pooled_accounts(snapshot, bank)
-        if owner and owner.participant == bank and account not in pooled:
-            accounts = tuple(sorted({*list_customer_accounts(snapshot, account)} - pooled))
-    account_marks = list(map(ledger_account_identifier, accounts))
-    payees = list(dict.fromkeys(payees + find_payees(account_marks)))
-    marks = [mark for payee in payees for mark in payee.unique_identifiers] + marks + account_marks
-    people = dict.fromkeys(vault.find_own_ids(marks) if vault else ())
-    return BankCustomer(bank, accounts, tuple(people), tuple(payees))
+def _find_payees(
+    snapshot: ReadSnapshot, bank: int, marks: Mapping[bytes, Sequence[str]]
+) -> dict[bytes, list[Payee]]:
+    """Return the current entries for each key's identifiers, the newest one's identifier first."""
+    vault, all_marks = snapshot.vault, set[str]().union(*marks.values())
+    matches = find_entries(snapshot.connection, vault, bank, all_marks) if vault else {}
+    payees = {}
+    for key, own_marks in marks.items():
+        groups = [matches[mark] for mark in own_marks if mark in matches]
+        groups.sort(key=lambda entries: entries[0].id, reverse=True)
+        payees[key] = [entry.payee for entries in groups for entry in entries]
+    return payees
+
+
+def _select_own_accounts(
+    snapshot: ReadSnapshot, bank: int, candidates: Mapping[bytes, Sequence[bytes]]
+) -> dict[bytes, tuple[bytes, ...]]:
+    """Return each key's last candidate that is a customer's account, with its linked accounts."""
+    owners = load_parties_by_account(snapshot, set[bytes]().union(*candidates.values()))
+    pooled = list_pooled_accounts(snapshot, bank) if owners else set()
+    own = {account for account, owner in owners.items() if owner.participant == bank} - pooled
+    accounts: dict[bytes, tuple[bytes, ...]] = dict.fromkeys(candidates, ())
+    for key, group in candidates.items():
+        if matches := [account for account in group if account in own]:
+            accounts[key] = tuple(sorted({*list_customer_accounts(snapshot, matches[-1])} - pooled))
+    return accounts
 
 
 def iter_customer_entries(

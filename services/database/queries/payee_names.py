@@ -14,6 +14,7 @@ from tallystick.services.database.queries.bank_accounts import (
     get_role_holders,
     get_settlement_accounts,
     list_blocked_funds_accounts,
+    list_pooled_accounts,
 )
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.view_models import Party
@@ -75,13 +76,22 @@ def load_account_names(
 
 
 def find_payee_accounts(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> Mapping[bytes, str]:
-    """Return the accounts and names of the payees that match a name, IBAN or account number."""
+    """Return the accounts and names of the payees that match a name, IBAN or account number.
+
+    The bank's pooled accounts stand for none of its customers, and are omitted for those.
+    """
     if snapshot.vault is None or (bank := viewer.staff_bank) is None:
         return {}
     marks = parse_payee_query(text).identifiers
     matches = find_entries(snapshot.connection, snapshot.vault, bank, marks, ended=True)
     payees = [entry.payee for entries in matches.values() for entry in entries]
-    return {payee.account: payee.name for payee in payees}
+    customers = {payee for payee in payees if payee.iban or payee.number}
+    pooled = list_pooled_accounts(snapshot, bank) if customers else set()
+    return {
+        payee.account: payee.name
+        for payee in payees
+        if payee not in customers or payee.account not in pooled
+    }
 
 
 def find_own_accounts(snapshot: ReadSnapshot, viewer: Viewer) -> set[bytes]:

@@ -24,10 +24,12 @@ from tallystick.services.compliance.cases.customer_queries import (
     load_customer_file,
     search_customers,
 )
+from tallystick.services.database.queries.customer_names import find_customer_names
+from tallystick.services.database.queries.payee_names import find_payee_accounts
 from tallystick.services.database.store.notes import add_note
 from tallystick.services.iso.store import compression_switch
 from tallystick.services.personal_data.holdings import END_MS
-from tallystick.services.personal_data.identifiers import ANYBODY
+from tallystick.services.personal_data.identifiers import ANYBODY, iban_identifier
 from tallystick.services.personal_data.person_keys import PEOPLE
 from tests.books.hub_customers import make_order, open_hub_bank
 
@@ -126,6 +128,30 @@ async def test_operations_read_no_rows_of_other_customers(bank, measure):
     assert {name: slope for name, slope in slopes.items() if slope >= 3} == {}, (
         "a row takes 3 steps"
     )
+
+
+@pytest.mark.parametrize("url", ["sqlite"], indirect=True)
+async def test_customers_of_a_page_are_named_with_one_query_each(bank):
+    await add_customers(bank, range(1, 6))
+    await bank.check(*(make_order(build_party(number), 1) for number in range(6, 11)))
+    parties = list(map(build_party, range(1, 11)))
+    keys = bank.vault.find_own_ids(iban_identifier(iban) for _, iban in parties)
+
+    def count_queries(snapshot, page: slice) -> int:
+        queries, lookups = [], [(key, END_MS) for key in keys[page]]
+        event.listen(snapshot.connection, "after_execute", lambda *call: queries.append(call))
+        customers = find_customer_names(snapshot, bank.officer.bank, lookups).values()
+        assert [(customer.name, customer.hub_account) for customer in customers] == parties[page]
+        return len(queries)
+
+    for_two = await bank.books.run_query(count_queries, slice(4, 6))
+    assert await bank.books.run_query(count_queries, slice(10)) <= for_two + 8
+
+
+async def test_search_does_not_take_the_pooled_account_for_a_customer(bank):
+    await add_customers(bank, [1])
+    for text in build_party(1):
+        assert await bank.books.run_query(find_payee_accounts, bank.officer.viewer, text) == {}
 
 
 async def test_start_keeps_the_alert_of_a_complete_comparison(bank):

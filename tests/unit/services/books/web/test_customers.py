@@ -80,7 +80,9 @@ def test_customer_is_found_by_name_iban_or_any_linked_account(bank):
     (erika,) = {find_page(bank, text) for text in texts}
     assert len({find_page(bank, text) for text in (*MAX, bank.savings.account.hex())}) == 1
     officer = sign_in(bank)
-    assert officer.open(f"/search?q={ERIKA[1]}").links("/customers/") == [erika]
+    by_iban, by_name = (officer.open(f"/search?q={text}") for text in (ERIKA[1], "mustermann"))
+    assert by_iban.links("/customers/") == [erika]
+    assert by_iban.links("/payments/") == by_name.links("/payments/") != []
     for text in (BAKER[1], bank.settlement.account.hex(), bank.birch.account.hex(), "%00", "name:"):
         assert "No customers were found" in officer.open(f"/customers?q={text}").text
 
