@@ -323,11 +323,15 @@ def find_uncleared_hit_ids(
 
 def iter_cleared_pages(connection: Connection, bank: int) -> Iterator[dict[bytes, PersonId]]:
     """Yield the data subjects of a bank's cleared hits by id, a page at a time."""
-    is_cleared = HITS.c.state.concat("") == "cleared"  # its index would sort them for each page
-    query = select(HITS.c.id, HITS.c.person).where(has_bank(bank), is_cleared)
+    # With a condition in SQL, either database would read and sort all hits for each page.
+    query = select(*HITS.c["id", "person", "bank", "state"])
     query, after = query.order_by(HITS.c.id).limit(VALUES_PER_QUERY_MAX), b""
     while rows := connection.execute(query.where(HITS.c.id > after)).all():
-        yield dict(map(tuple, rows))
+        yield {
+            hit_id: person
+            for hit_id, person, owner, state in rows
+            if owner == bank and state == "cleared"
+        }
         after = rows[-1].id
 
 

@@ -13,7 +13,7 @@ from secrets import token_bytes
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
-from sqlalchemy import Connection, Select, Table, bindparam, exists, select, update
+from sqlalchemy import Connection, Select, Table, bindparam, exists, func, select, update
 
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
@@ -450,10 +450,12 @@ def _record_refusals(
 
 @lru_cache(maxsize=2)
 def _build_pending_work_query(waits: Table) -> Select[Any]:
+    # For `EXISTS` with a parameter, PostgreSQL expects an early match, and scans the table.
+    next_due_ms = select(func.min(STOPPED.c.due_ms)).scalar_subquery()
     return select(
         exists().where(waits.c.ended.is_(None))
         | exists().where(freezes.IS_DUE)
-        | exists().where(STOPPED.c.due_ms <= bindparam("now_ms"))
+        | (next_due_ms <= bindparam("now_ms"))
     )
 
 

@@ -17,6 +17,11 @@ from tallystick.network.wire.transactions import Instruction, Payment, Transfer
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.services.compliance.limits.past_assessments import PastAssessments
 from tallystick.services.compliance.screening.hits import BlockedPayment
+from tallystick.services.database.queries.index_ranges import (
+    bank_condition,
+    list_assets_with_entries,
+)
+from tallystick.services.database.queries.name_lookup import lookup_account_number
 from tallystick.services.database.queries.periods import height_expression
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
@@ -161,20 +166,20 @@ def _select_unscreened(snapshot: ReadSnapshot, bank: int, rows: Sequence[Row[Any
 
 def _find_settled_positions(snapshot: ReadSnapshot, bank: int, account: bytes) -> list[int]:
     """Return the positions of the bank's latest settled payments from or to an account."""
-    entries = snapshot.tables.entries
-    payments = snapshot.tables.payments
-    party = snapshot.tables.accounts.alias("parties")
-    payer = snapshot.tables.accounts.alias("payers")
-    query = (
-        select(entries.c.position)
-        .distinct()
-        .join_from(party, entries, entries.c.account == party.c.number)
-        .join(payments, payments.c.position == entries.c.position)
-        .join(payer, payer.c.number == payments.c.payer)
-        .where(party.c.account == account, payer.c.participant == bank)
-        .where(payments.c.kind.in_(_PAYMENT_KINDS), payments.c.status == int(Status.SETTLED))
-        .where(payments.c.cause == int(Cause.TRANSACTION))
-        .order_by(entries.c.position.desc())
-        .limit(EARLIER_PAYMENTS_MAX)
+    entries, payments = snapshot.tables.entries.c, snapshot.tables.payments.c
+    number = lookup_account_number(snapshot, account)
+    own_legs = select(payments.leg).where(
+        payments.position == entries.position,
+        bank_condition(snapshot, payments.payer, bank),
+        payments.kind.in_(_PAYMENT_KINDS),
+        payments.status == int(Status.SETTLED),
+        payments.cause == int(Cause.TRANSACTION),
     )
-    return list(snapshot.connection.scalars(query))
+    # For a join, PostgreSQL would expect a settlement account's volume, and scan all payments.
+    has_own_leg = own_legs.limit(1).scalar_subquery().is_not(None)
+    query = select(entries.position).distinct().where(entries.account == number, has_own_leg)
+    query = query.order_by(entries.position.desc()).limit(EARLIER_PAYMENTS_MAX)
+    positions: set[int] = set()
+    for asset in list_assets_with_entries(snapshot, number):
+        positions.update(snapshot.connection.scalars(query.where(entries.asset == asset)))
+    return sorted(positions, reverse=True)[:EARLIER_PAYMENTS_MAX]

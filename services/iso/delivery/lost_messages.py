@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from typing import Final
 
 import structlog
-from sqlalchemy import Connection, delete, func, insert, select, update
+from sqlalchemy import Connection, delete, insert, select, update
 
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError, require_present
@@ -302,7 +302,8 @@ def _starting_position(snapshot: ReadSnapshot, since_ms: int) -> int:
     connection, blocks = snapshot.connection, snapshot.tables.blocks.c
     if (position := _read_position(connection)) is not None:
         return position
-    height = connection.scalar(select(func.min(blocks.height)).where(blocks.time_ms >= since_ms))
+    heights = select(blocks.height).where(blocks.time_ms >= since_ms)
+    height = connection.scalar(heights.order_by(blocks.time_ms, blocks.height).limit(1))
     return first_block_position(snapshot.as_of.height + 1 if height is None else height) - 1
 
 

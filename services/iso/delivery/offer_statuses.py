@@ -218,7 +218,8 @@ class OfferStatuses:
         """Return whether a credit that may have had this deadline has lost its message."""
         connection, blocks = snapshot.connection, snapshot.tables.blocks.c
         is_in_time = blocks.time_ms.between(deadline_ms - EARLIEST_BLOCK_MS, deadline_ms)
-        heights = select(func.min(blocks.height), func.max(blocks.height)).where(is_in_time)
+        height = blocks.height + 0  # or PostgreSQL may walk all blocks by height
+        heights = select(func.min(height), func.max(height)).where(is_in_time)
         first, last = connection.execute(heights).one()
         positions = first_block_position(first or 0), last_block_position(last or 0)
         is_candidate = snapshot.tables.payments.c.position.between(*positions)

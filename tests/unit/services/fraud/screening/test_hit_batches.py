@@ -118,6 +118,19 @@ async def test_pages_reach_every_hit_in_every_order(desk, monkeypatch):
         assert len(ids) == len(set(ids)) == 5
 
 
+async def test_cleared_hit_is_found_behind_a_page_of_open_ones(desk, monkeypatch):
+    await add_hits(desk, 2)
+    last_id = max(item.hit.id for item in await list_queue(desk))
+    await desk.bank.database.write(hits.update_hit, last_id, state="cleared")
+    monkeypatch.setattr(hits, "VALUES_PER_QUERY_MAX", 2)
+
+    def list_pages(connection, bank):
+        return [list(page) for page in hits.iter_cleared_pages(connection, bank)]
+
+    assert await desk.read(list_pages, ALDER) == [[], [last_id]]
+    assert await desk.read(list_pages, ALDER + 1) == [[], []]
+
+
 async def test_case_closes_unless_it_has_a_note_or_an_unfinished_payment(desk):
     await add_hits(desk, 4)
     books, queued = desk.bank.books, {item.case_number: item for item in await list_queue(desk)}
