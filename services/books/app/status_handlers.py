@@ -36,7 +36,10 @@ from tallystick.services.books.webhooks.subscriptions import count_abandoned_del
 from tallystick.services.compliance.holds import count_expiring_holds
 from tallystick.services.database import view_models
 from tallystick.services.database.queries.bank_history import load_bank_history
-from tallystick.services.database.queries.control_warnings import list_control_warnings
+from tallystick.services.database.queries.control_warnings import (
+    LatePaymentSearch,
+    list_control_warnings,
+)
 from tallystick.services.database.queries.governance_changes import get_current_roles
 from tallystick.services.database.queries.network_status import list_open_alerts
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
@@ -110,6 +113,7 @@ class BooksGauges:
             registry=registry,
         )
         self._add_bank_gauges(registry)
+        self.late_payments = LatePaymentSearch()
 
     def _add_bank_gauges(self, registry: CollectorRegistry) -> None:
         self.low_balance = Gauge(
@@ -275,7 +279,7 @@ async def get_metrics(request: web.Request) -> web.Response:
         gauges.key_recoveries.clear()
         for bank in banks_in_recovery:
             gauges.key_recoveries.labels(bank).set(1)
-        warnings = await deps.books.run_query(list_control_warnings)
+        warnings = await deps.books.run_query(list_control_warnings, gauges.late_payments)
         gauges.control_warnings.clear()
         for warning in warnings:
             gauges.control_warnings.labels(*map(str, warning)).set(1)

@@ -5,6 +5,7 @@ indexing a plain payment costs nothing more.
 """
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, NamedTuple
 
@@ -20,6 +21,8 @@ REPORTED_MS: Final = 86_400_000
 """How long after its block a transaction is reported."""
 CLOSED_MS_MAX: Final = 7 * 86_400_000
 """How far before that the funding of an account is searched for, if no day has opened since."""
+SEARCH_INTERVAL_MS: Final = 600_000
+"""Ledger time between two searches, each of which reads every payment since the cut-off."""
 
 
 class WarningKind(StrEnum):
@@ -45,19 +48,39 @@ class ControlWarning(NamedTuple):
     position: LedgerPosition
 
 
-def list_control_warnings(snapshot: ReadSnapshot) -> list[ControlWarning]:
+@dataclass(slots=True)
+class LatePaymentSearch:
+    """Finds the payments after a cut-off, and reuses the result for `SEARCH_INTERVAL_MS`."""
+
+    _searched_ms: int = 0
+    _payments: tuple[tuple[int, int], ...] = ()
+
+    def find_payments(self, snapshot: ReadSnapshot) -> tuple[tuple[int, int], ...]:
+        """Return each bank with the position of its last such payment in each period."""
+        now_ms = snapshot.as_of.time_ms
+        if abs(now_ms - self._searched_ms) >= SEARCH_INTERVAL_MS:
+            self._payments = tuple(
+                payment
+                for period in _list_late_periods(snapshot, now_ms - REPORTED_MS)
+                for payment in _iter_late_payments(snapshot, *period)
+            )
+            self._searched_ms = now_ms
+        return self._payments
+
+
+def list_control_warnings(
+    snapshot: ReadSnapshot, search: LatePaymentSearch
+) -> list[ControlWarning]:
     """Return the warnings of the last 24 hours. A shard has only those of its own banks."""
-    start_ms = snapshot.as_of.time_ms - REPORTED_MS
-    start = find_last_position_before(snapshot, start_ms)
+    start = find_last_position_before(snapshot, snapshot.as_of.time_ms - REPORTED_MS)
     warnings = snapshot.tables.controls.warnings.c
     recorded = select(warnings.kind, warnings.bank, func.max(warnings.position))
     recorded = recorded.where(warnings.position > start).group_by(warnings.kind, warnings.bank)
     latest = {(row[0], row[1]): row[2] for row in snapshot.connection.execute(recorded)}
-    for asset, from_ms, until_ms in _list_late_periods(snapshot, start_ms):
-        for bank, position in _iter_late_payments(snapshot, asset, from_ms, until_ms):
-            key = WarningKind.CUT_OFF.value, bank
-            if position > latest.get(key, start):
-                latest[key] = position
+    for bank_id, position in search.find_payments(snapshot):
+        key = WarningKind.CUT_OFF.value, bank_id
+        if position > latest.get(key, start):
+            latest[key] = position
     return [
         ControlWarning(kind, bank.name, decode_position(position))
         for bank in snapshot.banks

@@ -28,7 +28,11 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.network.wire.transactions.queues import BusinessDay, ExtendDay, date_to_number
-from tallystick.services.database.queries.control_warnings import list_control_warnings
+from tallystick.services.database.queries import control_warnings
+from tallystick.services.database.queries.control_warnings import (
+    LatePaymentSearch,
+    list_control_warnings,
+)
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL, load_books
 from tests.books.member_banks import key_fields, start_bank_scenario
 from tests.books.page_client import PagesHarness
@@ -209,5 +213,15 @@ async def test_shard_reports_only_its_own_bank(scenario, database, bank, kind):
     add_payments_around_cut_off(scenario, set_calendar(scenario))
     rekey(scenario, "joint", BIRCH, open_joint_account(scenario, BIRCH))
     books = await load_books(database, scenario.fake_ledger, banks=(bank,))
-    warnings = await books.run_query(list_control_warnings)
+    warnings = await books.run_query(list_control_warnings, LatePaymentSearch())
     assert [(warning.bank, warning.kind) for warning in warnings] == [(NAMES[bank], kind)]
+
+
+async def test_late_payments_are_searched_once_per_interval(scenario, database, monkeypatch):
+    add_payments_around_cut_off(scenario, set_calendar(scenario))
+    books, search = await load_books(database, scenario.fake_ledger), LatePaymentSearch()
+    (warning,) = await books.run_query(list_control_warnings, search)
+    monkeypatch.setattr(control_warnings, "_iter_late_payments", lambda *_: ())
+    assert await books.run_query(list_control_warnings, search) == [warning]
+    monkeypatch.setattr(control_warnings, "SEARCH_INTERVAL_MS", 0)
+    assert await books.run_query(list_control_warnings, search) == []
