@@ -16,7 +16,7 @@ from tallystick.services.sql.batches import batched
 
 BATCH_HITS_MAX: Final = 100
 """Maximum number of hits on a page, and in one decision."""
-SORTED_MAX: Final = 25_000
+SORTED_MAX: Final = 1_000
 """Sorting decrypts the hits, so a larger backlog is sorted in parts of this size, oldest first."""
 _ID_PREFIX: Final = re.compile(r"[0-9a-f]{12,32}")
 
