@@ -49,14 +49,9 @@ from tallystick.network.wire.transactions import (
     ChangeBank,
     ChangeMembers,
     ChangePolicy,
-    Instruction,
     LiftEpochLimit,
-    Payment,
     RaiseLevel,
     ReplaceSeed,
-    Seize,
-    Transaction,
-    Transfer,
 )
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.wallet.client import Wallet
@@ -65,12 +60,10 @@ from tallystick.wallet.core.approval_terms import read_paid_request
 from tallystick.wallet.core.approvals import Approval
 from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 from tallystick.wallet.core.outcomes import Outcome
-from tallystick.wallet.core.signed_transaction import encode_signed
 from tallystick.wallet.core.transaction_description import describe_transaction_change
 from tallystick.wallet.errors import BadFile, NotSent
+from tallystick.wallet.governance.approval_submission import send_approved_transaction
 from tallystick.wallet.governance.upgrade_approvals import encode_approvals, read_approvals
-from tallystick.wallet.submission.attached_credential import attach_payee_credential
-from tallystick.wallet.submission.retry import Wait
 
 app = top_level_group("approval")
 app.command("list")(listed.list_approvals)
@@ -181,19 +174,13 @@ def send_(
             raise typer.Exit(await send_approved_upgrades(wallet, series, timeout, json))
         transaction = approvals.build_signed_transaction(series[0])
         await wallet.check_endorsement(transaction)
-        # An authorization or the first side of a deal can stay pending for days.
-        wait: Wait = "ordered" if isinstance(transaction, Instruction) else "final"
         if isinstance(transaction, ChangeMembers | ActivateSpare):
             await check_quorum(wallet, transaction, force)
         if isinstance(transaction, RaiseLevel):
             await warn_of_outdated_clients(wallet, transaction.level)
-        if isinstance(transaction, Seize) or _has_payload_commitment(transaction):
-            request = read_paid_request(transaction, series[0].payment_request)
-            signed = encode_signed(transaction, wallet.digester)
-            with attach_payee_credential(request.badge if request else ""):
-                # A request or a seizure order can outlive the ledger's memory of its id.
-                return await wallet.send_idempotent(signed, timeout, wait=wait)
-        outcome = await wallet.send(transaction, wait=wait, timeout_s=timeout)
+        outcome = await send_approved_transaction(
+            wallet, transaction, series[0].payment_request, timeout
+        )
         if outcome and isinstance(transaction, RaiseLevel):
             await report_next_steps(wallet, transaction.level)
         return outcome
@@ -238,12 +225,6 @@ def review(
     document = reader.run(build_review, key=False)
     lines = [*document["sentences"], *format_replay_lines(document)]
     show_result(json, document, *map(escape_controls, lines))
-
-
-def _has_payload_commitment(payment: Transaction) -> bool:
-    if not isinstance(payment, Transfer | Payment | Instruction):
-        return False
-    return any(payment.payload_root if isinstance(payment, Transfer) else payment.request)
 
 
 def _read_approval(file: Path, wallet: Wallet) -> Approval:

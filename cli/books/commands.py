@@ -3,7 +3,6 @@
 import asyncio
 import json
 import sys
-from contextlib import closing
 from functools import partial
 from getpass import getuser
 from pathlib import Path
@@ -12,10 +11,6 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.operator_support.books_session import (
-    read_erased_key_ids,
-    run_with_books,
-)
 from tallystick.cli.operator_support.options import BooksConfigFile, ErasureCertificates, Json
 from tallystick.cli.operator_support.output import (
     EXIT_FAILED,
@@ -24,17 +19,16 @@ from tallystick.cli.operator_support.output import (
     print_line,
     print_result,
 )
+from tallystick.deploy.bank.books_backup import back_up_books
+from tallystick.deploy.bank.books_session import (
+    read_erased_key_ids,
+    run_with_books,
+)
 from tallystick.deploy.onboarding.books_setup import set_up_books
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.services.books.app.bootstrap import BooksPlan
-from tallystick.services.books.backup.creation import create_backup
 from tallystick.services.books.backup.manifest import read_manifest
-from tallystick.services.books.backup.reporting import report_backup
-from tallystick.services.books.backup.stores import open_backup_store
-from tallystick.services.database.read_snapshot import Books
-from tallystick.services.personal_data.vault import open_vault
-from tallystick.services.runtime.books_config import UNLISTED_BOOKS, database_url, load_config
-from tallystick.services.sql.leases import create_lease_table
+from tallystick.services.runtime.books_config import UNLISTED_BOOKS, load_config
 
 _GAP_RISK = (
     "Warning: the books cannot tell which ids were used in a gap. Once you accept it, a payment that"
@@ -100,22 +94,9 @@ def migrate(config: BooksConfigFile, as_json: Json = False) -> None:
 
     The previous release's services may keep running, unless the upgrade guide says otherwise.
     """
-    from tallystick.services.books.backup.key_reconciliation import prepare_databases
-    from tallystick.services.database.wide_numbers import widen_numbers
-    from tallystick.services.runtime.books_database import open_books_reader
+    from tallystick.services.books.app.migration import migrate_databases
 
-    async def apply_migrations() -> None:
-        settings = load_config(config)
-        books = open_books_reader(settings, config)
-        try:
-            with closing(open_vault(settings, config)) as vault:
-                await prepare_databases(Books(books.database, books.genesis, vault=vault))
-            await books.database.write_durably(create_lease_table)
-            await widen_numbers(books.database)
-        finally:
-            await books.database.close()
-
-    asyncio.run(apply_migrations())
+    asyncio.run(migrate_databases(load_config(config), config))
     print_result(as_json, {"migrated": True}, "The database is ready for this release.")
 
 
@@ -209,10 +190,7 @@ def backup(
     as_json: Json = False,
 ) -> None:
     """Back up the books database and its encryption key database. The services may keep running."""
-    settings = load_config(config)
-    url = database_url(settings, config.parent.resolve())
-    with report_backup(url), closing(open_vault(settings, config)) as vault:
-        result = create_backup(open_backup_store(url), vault.keys, to, keys_to)
+    result = back_up_books(load_config(config), config, to, keys_to)
     lines = [f"Backup: {result.folder}"]
     if result.keys_file is not None:
         lines += [

@@ -13,13 +13,13 @@ import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.extras import BOOKS
-from tallystick.cli.operator_support.books_session import (
-    run_with_books,
-)
 from tallystick.cli.operator_support.options import BooksConfigFile, Json
 from tallystick.cli.operator_support.output import CommandError, print_result
 from tallystick.cli.wallet_support.options import GenesisFile
 from tallystick.common.clock import unix_ms
+from tallystick.deploy.bank.books_session import (
+    run_with_books,
+)
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.services.books.compliance.cases.export_verification import (
     read_export,

@@ -38,7 +38,6 @@ from tallystick.services.fraud.model_approval import (
     DecisionKind,
     read_approval_state,
 )
-from tallystick.services.fraud.settings_log import load_settings_log
 
 fraud_app = top_level_group("fraud")
 
@@ -280,14 +279,10 @@ def replay(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """Rescore the whole ledger, using the model that was active for each payment. Exits with 1 if
     any feature or score differs.
     """
-    from tallystick.services.fraud.replay import make_model_loader, replay_scores
+    from tallystick.services.fraud.replay import replay_recorded_scores
 
     settings = share_directories(load_config(config))
-    model_loader = make_model_loader(settings.models)
-    log = query_books(
-        settings, lambda books: books.database.read(load_settings_log, settings.settings_log)
-    )
-    result = query_books(settings, lambda books: replay_scores(books, model_loader, log))
+    result = replay_recorded_scores(settings)
     if not result.payments and not result.differ:
         fail("the service has not scored any payments yet, so there is nothing to compare")
     mismatches = [

@@ -15,7 +15,7 @@ from tallystick.cli.fraud.support import Config
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.clock import unix_ms
-from tallystick.common.errors import OperationalError, format_error, require_present
+from tallystick.common.errors import OperationalError, format_error
 from tallystick.deploy.compliance.fraud_folder import DEFAULT_CONFIG
 from tallystick.services.compliance.cases.blocked_amount_queries import (
     BlockedAmount,
@@ -25,7 +25,7 @@ from tallystick.services.compliance.screening.hits import set_dual_approval_to_c
 from tallystick.services.compliance.screening.lists import ListVersion
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.visibility import Viewer
-from tallystick.services.fraud.config import FraudConfig, load_config, query_books
+from tallystick.services.fraud.config import FraudConfig, load_config
 from tallystick.services.fraud.screening.operator_changes import (
     deactivate_list,
     freeze_hub_customer,
@@ -375,23 +375,10 @@ def _run_for_bank(
     consequence: str = "",
 ) -> T:
     """Run `operation` with the books database and the bank's number, or exit with its error."""
-    from tallystick.services.fraud.screening.administration import (
-        require_migrated_tables,
-        resolve_bank,
-    )
-    from tallystick.services.runtime.books_config import load_config as load_books_config
-    from tallystick.services.runtime.command_migration import apply_pending_migrations
-
-    async def run_checked(books: Books) -> T:
-        bank_id = resolve_bank(await books.load_banks(), bank)
-        await books.database.read(require_migrated_tables)
-        books_file = require_present(settings.books, "the database is open without books.toml")
-        await apply_pending_migrations(books, load_books_config(books_file))
-        return await operation(books, bank_id, settings)
+    from tallystick.services.fraud.screening.bank_session import run_for_bank
 
     try:
-        settings = load_config(config)
-        return query_books(settings, run_checked)
+        return run_for_bank(load_config(config), bank, operation)
     except (OSError, OperationalError) as error:
         fail(". ".join(filter(None, (format_error(error), consequence))))
 

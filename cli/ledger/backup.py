@@ -14,19 +14,15 @@ from tallystick.cli.operator_support.options import load_node_settings
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.errors import format_error
 from tallystick.deploy.validator.ledger_backup import write_backup
+from tallystick.deploy.validator.ledger_restore import restore_node_ledger
 from tallystick.network.wire.genesis import genesis_hash
-from tallystick.network.wire.ids import NodeId
 from tallystick.node.config import NodeConfig
-from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.signing_history import find_own_vote_height
-from tallystick.node.maintenance.backup.restore import RestoreResult, restore_backup
+from tallystick.node.maintenance.backup.restore import RestoreResult
 from tallystick.node.maintenance.backup.retention import BackupSeries
 from tallystick.node.maintenance.backup.writer import BackupWriter
 from tallystick.node.maintenance.ledger_source import (
     load_keys,
     load_node_keys,
-    open_node_ledger,
-    read_guard_record,
 )
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.preflight import load_genesis
@@ -109,35 +105,15 @@ def restore_ledger(
         fail(f"--depth must be merkle or execute; got {depth!r}")
     settings = load_node_settings(config)
     display = ProgressDisplay(as_json)
-    result = restore_backup(
-        source,
-        settings.data,
-        load_genesis(settings),
-        Depth[depth.upper()],
-        display,
-        keys=load_node_keys(settings),
-        opens=load_keys(key_sources),
+    result, has_signed = restore_node_ledger(
+        settings, source, Depth[depth.upper()], key_sources, display
     )
-    has_signed = _may_have_signed(settings)
     display.finish()
     print_result(
         as_json,
         _restore_result_to_json(result, has_signed),
         *_format_restore_result(result, settings, has_signed),
     )
-
-
-def _may_have_signed(settings: NodeConfig) -> bool:
-    """Return True if a validator's guard is lost, or if it or the restored ledger shows a vote."""
-    if settings.guard is None:
-        return False
-    if not settings.guard.exists() or read_guard_record(settings) is not None:
-        return True
-    with open_node_ledger(settings, read_only=True) as store:
-        return (
-            find_own_vote_height(Ledger(load_genesis(settings), store), NodeId(settings.id))
-            is not None
-        )
 
 
 def _restore_result_to_json(result: RestoreResult, has_signed: bool) -> dict[str, object]:

@@ -1,7 +1,6 @@
 """Implements `tallystick ledger verify` for a ledger, a backup or an archive."""
 
 from collections.abc import Sequence
-from contextlib import ExitStack
 from pathlib import Path
 from typing import NoReturn
 
@@ -9,20 +8,16 @@ import typer
 
 from tallystick.cli.ledger.progress_output import ProgressDisplay, format_findings
 from tallystick.cli.operator_support.output import fail, print_result
-from tallystick.common.errors import OperationalError
-from tallystick.node.core.ledger.state_loader import check_network
+from tallystick.deploy.validator.ledger_verification import (
+    verify_archive_folder,
+    verify_ledger_location,
+)
 from tallystick.node.maintenance.ledger_source import (
-    LedgerLocation,
-    load_keys,
     locate_ledger,
-    open_ledger_location,
-    read_genesis,
 )
 from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.prune.archive_check import ArchiveReport, check_archive
-from tallystick.node.maintenance.store_factory import Keys
+from tallystick.node.maintenance.prune.archive_check import ArchiveReport
 from tallystick.node.maintenance.verify.findings import EXIT_DAMAGED, Depth, Report
-from tallystick.node.maintenance.verify.procedure import verify
 
 DEPTHS = tuple(depth.name.lower() for depth in Depth)
 
@@ -47,30 +42,18 @@ def verify_ledger(
     """Verify a ledger, print the findings, and exit with the corresponding code."""
     parsed_depth = parse_depth(depth)
     display = ProgressDisplay(as_json)
-    archive_report: ArchiveReport | None = None
     if target is not None and target.is_dir() and Archive(target).has_files:
         verify_archive(target, config, genesis, key_sources, display, as_json)
     location = locate_ledger(target, config, genesis, key_sources)
-    archive = None
-    if location.archive is not None:
-        archive = Archive(location.archive, _collect_keys(location, key_sources))
-    with open_ledger_location(location, display) as (store, scratch):
-        check_network(store, location.genesis)
-        report = verify(store, location.genesis, parsed_depth, display, scratch=scratch)
-        if archive is not None and archive.has_files and parsed_depth >= Depth.MERKLE:
-            archive_report = check_archive(archive, location.genesis, store, display)
+    report, archive_report = verify_ledger_location(location, parsed_depth, key_sources, display)
     seconds = display.finish()
     document = _report_to_json(report, seconds)
     lines = _format_report(report, location.folder, seconds)
-    if archive is not None and archive_report is not None:
-        document["archive"] = _archive_report_to_json(archive.folder, archive_report)
-        lines += _format_archive_report(archive.folder, archive_report)
+    if location.archive is not None and archive_report is not None:
+        document["archive"] = _archive_report_to_json(location.archive, archive_report)
+        lines += _format_archive_report(location.archive, archive_report)
     print_result(as_json, document, *lines)
     raise typer.Exit(report.exit_code or _archive_exit_code(archive_report))
-
-
-def _collect_keys(location: LedgerLocation, key_sources: Sequence[str]) -> Keys:
-    return (*load_keys(key_sources), *location.keys)
 
 
 def verify_archive(
@@ -85,20 +68,7 @@ def verify_archive(
 
     `config` is the configuration of the node whose ledger continues the archive.
     """
-    with ExitStack() as stack:
-        if config is not None:
-            location = locate_ledger(None, config, None)
-            archive = Archive(folder, _collect_keys(location, key_sources))
-            store, _ = stack.enter_context(open_ledger_location(location))
-            report = check_archive(archive, location.genesis, store, display)
-        elif genesis is not None:
-            archive = Archive(folder, load_keys(key_sources))
-            report = check_archive(archive, read_genesis(genesis), None, display)
-        else:
-            raise OperationalError(
-                f"{folder} is an archive; specify its node with --config, or the network's "
-                "genesis file with --genesis"
-            )
+    report = verify_archive_folder(folder, config, genesis, key_sources, display)
     display.finish()
     print_result(
         as_json, _archive_report_to_json(folder, report), *_format_archive_report(folder, report)

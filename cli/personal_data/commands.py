@@ -16,10 +16,6 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.operator_support.books_session import (
-    read_erased_key_ids,
-    run_with_books,
-)
 from tallystick.cli.operator_support.options import BooksConfigFile, ErasureCertificates, Json
 from tallystick.cli.operator_support.output import CommandError, print_result
 from tallystick.cli.operator_support.record_kinds import KINDS
@@ -35,6 +31,10 @@ from tallystick.cli.personal_data.report import (
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank.books_session import (
+    read_erased_key_ids,
+    run_with_books,
+)
 from tallystick.services.books.people import erasure, person_separation
 from tallystick.services.books.people.certified_erasure import (
     ErasureForbidden,

@@ -2,11 +2,9 @@
 have refused or allowed. It never modifies a ledger.
 """
 
-import asyncio
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, TypeVar
+from typing import Annotated
 
 import typer
 
@@ -16,19 +14,13 @@ from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.atomic_files import check_writable
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.compliance.replay_sources import run_on_books, run_on_ledger
 from tallystick.network.wire.errors import Refused
-from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.services.compliance.limits.offline_replay.history_sources import LedgerHistory
 from tallystick.services.compliance.limits.offline_replay.procedure import (
     read_limits_and_rules,
     replay_changes,
 )
-from tallystick.services.runtime.books_config import load_config
 from tallystick.wallet.errors import NotSent
-from tallystick.wallet.transport.network_file import NetworkFile
-
-T = TypeVar("T")
-
 
 BOOKS_HELP = "Path to books.toml, to replay all blocks since genesis with payment references."
 NODE_HELP = "Path to the node.toml of a stopped node."
@@ -69,50 +61,18 @@ def replay(
         limits, rules = read_limits_and_rules(file)
         run_replay = partial(replay_changes, limits, rules, bank, from_height, chart)
         if books is not None:
-            document, lines = _run_on_books(books, run_replay, any_format=not rules)
+            if not BOOKS.is_installed():
+                raise OperationalError(BOOKS.install_hint())
+            document, lines = run_on_books(books, run_replay, any_format=not rules)
         elif rules:
             raise OperationalError(
                 f"{file} contains rules, which need past balances and customers: pass --books "
                 "books.toml instead of --config"
             )
         else:
-            document, lines = _run_on_ledger(config, run_replay)
+            document, lines = run_on_ledger(config, run_replay)
     except (Refused, NotSent) as refusal:
         fail(f"{file}: {refusal.detail}")
     if chart is not None:
         lines.append(f"chart written to {chart}")
     print_result(as_json, document, *lines)
-
-
-def _run_on_books(config: Path, callback: Callable[[Any, Any], T], *, any_format: bool) -> T:
-    """Call `callback` with the history and a snapshot of the books database."""
-
-    if not BOOKS.is_installed():
-        raise OperationalError(BOOKS.install_hint())
-    from tallystick.services.compliance.limits.offline_replay.books_history import BooksHistory
-    from tallystick.services.database.read_snapshot import Books
-    from tallystick.services.personal_data.vault import open_vault
-    from tallystick.services.runtime.books_database import open_books
-
-    async def run_query() -> T:
-        settings = load_config(config)
-        database = open_books(settings, config)
-        try:
-            genesis = NetworkFile.load(settings.network).genesis
-            books = Books(database, genesis, vault=open_vault(settings, config))
-            read = books.run_query_on_any_schema if any_format else books.run_query
-            return await read(lambda snapshot: callback(BooksHistory(snapshot), snapshot))
-        finally:
-            await database.close()
-
-    return asyncio.run(run_query())
-
-
-def _run_on_ledger(config: Path | None, callback: Callable[[Any], T]) -> T:
-    from tallystick.node.maintenance.ledger_source import locate_ledger, open_ledger_location
-    from tallystick.node.storage.history_index import HistoryIndexFile
-
-    location = locate_ledger(None, config, None)
-    with open_ledger_location(location) as (store, _):
-        history_index = HistoryIndexFile(location.folder, read_only=True)
-        return callback(LedgerHistory(Ledger(location.genesis, store, history_index)))

@@ -1,1 +1,1 @@
-"""Backs up, recovers and replaces a party's node, and rotates its keys."""
+"""Backs up, verifies, prunes, recovers and replaces a party's node, and rotates its keys."""

@@ -19,6 +19,7 @@ from tallystick.services.database.queries.index_ranges import administrative_con
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.tables.fraud import LATE_MESSAGES
 from tallystick.services.fraud.activity_store.temporary_store import open_temporary_activities
+from tallystick.services.fraud.config import FraudConfig, query_books
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.half_space_trees import DIGEST
@@ -35,7 +36,7 @@ from tallystick.services.fraud.score_recorder import (
     read_scored_ranges,
 )
 from tallystick.services.fraud.scorer import PaymentScorer, ScoredPayment
-from tallystick.services.fraud.settings_log import SettingsLog
+from tallystick.services.fraud.settings_log import SettingsLog, load_settings_log
 from tallystick.services.personal_data.holdings import HOLDINGS, has_holdings_table
 
 ModelLoader = Callable[[bytes], TrainedTrees | None]
@@ -51,6 +52,15 @@ class FraudReplayResult(Struct, frozen=True):
     """The recorded ranges that the replay did not reproduce."""
     unverifiable: int = 0
     """Number of scores in other ranges that an erasure, an unlink or a late message has changed."""
+
+
+def replay_recorded_scores(settings: FraudConfig) -> FraudReplayResult:
+    """Run `replay_scores` with a service's database, models and past settings."""
+    model_loader = make_model_loader(settings.models)
+    log = query_books(
+        settings, lambda books: books.database.read(load_settings_log, settings.settings_log)
+    )
+    return query_books(settings, lambda books: replay_scores(books, model_loader, log))
 
 
 def make_model_loader(folder: Path) -> ModelLoader:

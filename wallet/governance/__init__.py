@@ -1,1 +1,1 @@
-"""Governance procedures: protocol upgrades, the governor's handover and checks of changes."""
+"""Governance procedures: approvals, protocol upgrades, the governor's handover and checks."""

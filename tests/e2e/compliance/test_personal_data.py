@@ -11,7 +11,7 @@ import pytest
 
 from localnet.waiting import wait_until_async
 from tallystick import receipt_from_bytes
-from tallystick.cli.operator_support.books_session import run_with_books
+from tallystick.deploy.bank.books_session import run_with_books
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.compliance.alerts import AlertSource, NewAlert, raise_alerts
 from tallystick.services.compliance.cases.access_log_queries import verify_access_log_chain

@@ -1,0 +1,19 @@
+"""Backs up a books service from its settings."""
+
+from contextlib import closing
+from pathlib import Path
+
+from tallystick.services.books.backup.creation import BackupLocation, create_backup
+from tallystick.services.books.backup.reporting import report_backup
+from tallystick.services.books.backup.stores import open_backup_store
+from tallystick.services.personal_data.vault import open_vault
+from tallystick.services.runtime.books_config import BooksConfig, database_url
+
+
+def back_up_books(
+    settings: BooksConfig, config: Path, to: Path, keys_to: Path | None
+) -> BackupLocation:
+    """Back up the database and the keys that `config` names, and record the outcome for alerts."""
+    url = database_url(settings, config.parent.resolve())
+    with report_backup(url), closing(open_vault(settings, config)) as vault:
+        return create_backup(open_backup_store(url), vault.keys, to, keys_to)
