@@ -11,6 +11,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import NamedTuple
 
 NO_TESTS_SELECTED = 5
@@ -67,11 +68,14 @@ class StageResult(NamedTuple):
     duration_s: float
     cpu_s: float
     """Of the process, and of the descendants that were waited for."""
+    idle_s: float
+    """Of all the machine's cores while the stage ran."""
 
 
 class _RunningStage:
     def __init__(self, stage: Stage, environment: dict[str, str], is_live: bool) -> None:
         self._stage, self._started_s = stage, time.monotonic()
+        self._idle_before_s = _read_idle_s()
         self._output = tempfile.TemporaryFile("w+", errors="replace")  # noqa: SIM115
         self._process = subprocess.Popen(
             stage.command,
@@ -96,6 +100,7 @@ class _RunningStage:
                 start_s=self._started_s - run_started_s,
                 duration_s=time.monotonic() - self._started_s,
                 cpu_s=usage.ru_utime + usage.ru_stime,
+                idle_s=_read_idle_s() - self._idle_before_s,
             )
 
     def interrupt(self) -> None:
@@ -155,6 +160,11 @@ def run_plan(
     return results
 
 
+def _read_idle_s() -> float:
+    """Return the sum of the cores' idle times since the machine started."""
+    return float(Path("/proc/uptime").read_text().split()[1])
+
+
 def _has_idle_core() -> bool:
     """A network uses CPU time for as long as it runs, so on a busy machine, one more stage at a
     time only makes the run longer.
@@ -170,11 +180,11 @@ def _print_result(result: StageResult) -> None:
 
 
 def format_durations(results: Sequence[StageResult]) -> str:
-    """Return a table of each stage's start, duration and CPU time, in minutes."""
+    """Return a table of each stage's start, duration, CPU time and idle time, in minutes."""
     rows = [
         f"{result.start_s / 60:6.1f}{result.duration_s / 60:9.1f}{result.cpu_s / 60:6.1f}"
-        f"  {result.stage.name}{' (FAILED)' if result.has_failed else ''}"
+        f"{result.idle_s / 60:6.1f}  {result.stage.name}{' (FAILED)' if result.has_failed else ''}"
         for result in sorted(results, key=lambda result: result.start_s)
     ]
-    total = f"{sum(result.cpu_s for result in results) / 60:21.1f}  total"
-    return "\n".join([" start duration   CPU  stage (times in minutes)", *rows, total])
+    total = f"{sum(result.cpu_s for result in results) / 60:21.1f}        total"
+    return "\n".join([" start duration   CPU  idle  stage (times in minutes)", *rows, total])
