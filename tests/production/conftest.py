@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import pytest
 
-from localnet.waiting import TIMEOUT_S
+from localnet.waiting import DEFAULT_TIMEOUT_S, TIMEOUT_S
 
 pytest.register_assert_rewrite(
     *(f"tests.lifecycle.{name}" for name in ("actions", "conformance", "readers", "senders")),
@@ -32,6 +32,8 @@ from tests.selection import get_parameters, group_by_function, select_for_ci  # 
 FORMS = PRODUCTION_FORMS
 ONLY_FORM = os.environ.get("TALLYSTICK_TEST_FORM")
 WAITS_FOR_PRUNING = os.environ.get("TALLYSTICK_TEST_PRUNING") != "no"
+VALIDITY_S = round(PRUNING_VALIDITY_S * TIMEOUT_S / DEFAULT_TIMEOUT_S)
+"""The tests' staff must decide a hold before it expires, so a slower machine gets longer holds."""
 TEST_TIMEOUT_S = 20 * TIMEOUT_S
 """The first test of each form also founds the network, and waits until it has pruned."""
 
@@ -90,7 +92,7 @@ def deployment(
     network = ProductionNetwork(
         Consortium(tmp_path_factory.mktemp(request.param)),
         is_confidential=request.param == "confidential",
-        validity_s=PRUNING_VALIDITY_S if WAITS_FOR_PRUNING else 86_400,
+        validity_s=VALIDITY_S if WAITS_FOR_PRUNING else 86_400,
         may_install="TALLYSTICK_SERVICES" in os.environ,
     )
     lifecycle_items = [

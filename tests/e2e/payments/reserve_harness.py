@@ -24,6 +24,13 @@ from tallystick.services.reserve.worker import ReserveWorker
 from tallystick.services.runtime.service_wallet import open_service_wallet
 
 ASSET, BANK = "USD", "bank-a"
+PASS_TIMEOUTS = (
+    "services.reserve.ledger.TIMEOUT_S",
+    "services.books.api.block_waiters.WAIT_S",
+    "services.database.read_snapshot.WAIT_S",
+    "wallet.submission.idempotency.ID_LOOKUP_TIMEOUT_S",
+    "wallet.submission.used_ids.HEIGHT_WAIT_S",
+)
 
 
 @pytest.fixture(autouse=True)
@@ -33,7 +40,13 @@ def fix_rtgs_time(monkeypatch):
     monkeypatch.setattr("tallystick.deploy.sandbox.simulated_rtgs.unix_ms", lambda: now_ms)
     now = datetime.fromtimestamp(now_ms // 1_000, UTC)
     monkeypatch.setattr("tallystick.services.reserve.rtgs_calendar.to_rtgs_time", lambda *_: now)
-    monkeypatch.setattr("tallystick.services.reserve.ledger.TIMEOUT_S", TIMEOUT_S)
+
+
+@pytest.fixture(autouse=True)
+def extend_pass_timeouts(monkeypatch):
+    """The service repeats a pass that times out, but these tests check the result of each pass."""
+    for name in PASS_TIMEOUTS:
+        monkeypatch.setattr(f"tallystick.{name}", TIMEOUT_S)
 
 
 @pytest.fixture(autouse=True)

@@ -30,13 +30,14 @@ from tests.e2e.payments.reserve_harness import (
     BANK,
     Crash,
     Reserve,
+    extend_pass_timeouts,
     fix_rtgs_time,
     number_payout_files,
 )
 from tests.networks import run_network
 from tests.selection import mark_long_after
 
-__all__ = ["fix_rtgs_time", "number_payout_files"]
+__all__ = ["extend_pass_timeouts", "fix_rtgs_time", "number_payout_files"]
 
 
 @pytest.fixture(scope="module", params=mark_long_after(["ordinary", "confidential"], 1))

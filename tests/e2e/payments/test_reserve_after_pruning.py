@@ -4,11 +4,17 @@ from localnet.network import LocalNetwork
 from localnet.waiting import TIMEOUT_S, wait_until, wait_until_async
 from tallystick.network.wire.genesis import Parameters
 from tallystick.wallet.keys.signers import LocalSigner
-from tests.e2e.payments.reserve_harness import BANK, Reserve, fix_rtgs_time, number_payout_files
+from tests.e2e.payments.reserve_harness import (
+    BANK,
+    Reserve,
+    extend_pass_timeouts,
+    fix_rtgs_time,
+    number_payout_files,
+)
 from tests.networks import run_network
 from tests.virtual_clock import LIFETIME_S, RETENTION_S, WINDOW_S
 
-__all__ = ["fix_rtgs_time", "number_payout_files"]
+__all__ = ["extend_pass_timeouts", "fix_rtgs_time", "number_payout_files"]
 
 PARAMETERS = Parameters(max_validity_ms=LIFETIME_S * 1_000, window_ms=WINDOW_S * 1_000)
 
