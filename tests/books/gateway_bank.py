@@ -179,5 +179,5 @@ class GatewayBank:
 
 @contextmanager
 def open_gateway_bank(folder: Path, url: str = "") -> Iterator[GatewayBank]:
-    with open_hit_bank(folder, url, level=8) as bank:
+    with open_hit_bank(folder, url) as bank:
         yield GatewayBank(bank)

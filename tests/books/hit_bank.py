@@ -1,4 +1,4 @@
-"""Alder Bank at level 7 or 8, with its pages and its screening in one process."""
+"""Alder Bank, with its pages and its screening in one process."""
 
 import json
 from collections.abc import Iterator, Sequence
@@ -6,6 +6,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tallystick.common.errors import OperationalError
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions.instructions import InstructionOption
@@ -120,7 +121,7 @@ class HitBank(FakeBank):
 
 
 @contextmanager
-def open_hit_bank(folder: Path, url: str = "", level: int = 7) -> Iterator[HitBank]:
+def open_hit_bank(folder: Path, url: str = "", level: int = NEWEST) -> Iterator[HitBank]:
     bank = HitBank()
     for next_level in range(6, level + 1):
         bank.fake_ledger.raise_level(next_level)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from os import urandom
 from pathlib import Path
 
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.message_commitment import message_root
 from tallystick.network.proofs.receipts import Status
@@ -16,6 +17,7 @@ from tallystick.network.wire.transactions import Attest, NewRole, Subject
 from tallystick.network.wire.transactions.controls import POSSIBLE_MATCH, Assessment, LimitSet
 from tallystick.services.compliance.screening.requests import add_requests
 from tallystick.services.database.time_zones import UTC
+from tallystick.services.fraud.screening.enforcement import VALID_MS
 from tallystick.services.iso.delivery.inbound_delivery import InboundDelivery
 from tallystick.services.iso.delivery.lost_messages import LostMessages
 from tallystick.services.iso.delivery.outbox import Outbox
@@ -163,6 +165,15 @@ class ReceivingBank:
             self.deliver()
             self.run(self.returns.send_due_returns())
 
+    def pass_block_deadline(self) -> None:
+        """A restarted service releases nothing while a block that it sent can still be ordered."""
+        self.ledger.now_ms += VALID_MS
+        self.ledger.seal()
+
+    def fund_return(self) -> None:
+        """A return is paid from free funds, while the received amount stays blocked."""
+        self.ledger.seal(self.ledger.make_issue(self.account, AMOUNT_MINOR))
+
     def is_delivered(self, incoming: Incoming) -> bool:
         return (self.folder / "received" / f"{incoming.id.hex()}-{BIRCH}.xml").exists()
 
@@ -223,6 +234,8 @@ def make_iban() -> str:
 
 
 @contextmanager
-def open_receiving_bank(folder: Path, url: str = "", level: int = 8) -> Iterator[ReceivingBank]:
+def open_receiving_bank(
+    folder: Path, url: str = "", level: int = NEWEST
+) -> Iterator[ReceivingBank]:
     with open_hit_bank(folder, url, level) as bank:
         yield ReceivingBank(bank, folder)

@@ -8,6 +8,7 @@ import pytest
 from sqlalchemy import delete
 
 from tallystick.common.errors import OperationalError
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import NewRole
@@ -112,6 +113,7 @@ def test_hit_is_held_back_and_blocked_until_it_is_cleared(gateway):
     assert "Held back from your payment hub." in gateway.bank.sign_in().open(path).text
     assert gateway.bank.decide(name, "clear_hit").headers["location"] == path
     assert "is not released yet" in gateway.close_case(name, "false_positive").text
+    gateway.pass_block_deadline()
     for _ in range(4):
         gateway.restart()
         gateway.work(1)
@@ -163,6 +165,7 @@ def test_release_waits_for_a_new_list_and_keeps_the_block(gateway):
 
 def test_return_needs_two_officers_and_names_no_party_or_reason(gateway):
     name, write = "Zandor Quellish", gateway.database.write_durably
+    gateway.fund_return()
     incoming = hold_back(gateway, name)
     gateway.bank.decide(name, "confirm_hit")
     gateway.run(write(set_dual_approval_to_clear, ALDER, True, 1))
@@ -186,6 +189,7 @@ def test_return_needs_two_officers_and_names_no_party_or_reason(gateway):
     assert route_hubs_return(gateway, incoming) == gateway.birch.account
     assert "has not settled yet" in gateway.close_case(name).text
     gateway.bank.decide(name, "clear_hit")  # too late to release it
+    gateway.pass_block_deadline()
     assert gateway.pay_return(incoming)
     gateway.work()
     assert gateway.read_payment(name)["state"] == "returned"
@@ -343,9 +347,10 @@ def read_refusals(gateway) -> tuple[int, list[str]]:
     return screener.status.refused_controls, re.findall(r"The ledger refused ([^.]+)", page)
 
 
-def test_case_says_that_the_money_was_spent_and_it_is_blocked_when_funds_arrive(tmp_path):
+@pytest.mark.parametrize("level", [9, NEWEST])
+def test_case_says_that_the_money_was_spent_and_it_is_blocked_when_funds_arrive(tmp_path, level):
     name = "Ravenko Stellmire"
-    with open_receiving_bank(tmp_path) as gateway:
+    with open_receiving_bank(tmp_path, level=level) as gateway:
         gateway.bank.import_name(name)
         incoming, ledger = gateway.announce(name), gateway.ledger
         spending = ledger.make_transfer(gateway.account, gateway.birch, 1)
@@ -377,6 +382,21 @@ def test_level_7_holds_the_message_back_and_the_case_says_that_nothing_is_blocke
         )
         gateway.decide_payment(name, "waive_step")
         assert gateway.close_case(name).status == 303
+
+
+def test_level_8_lifts_the_block_before_the_return_even_after_a_restart(tmp_path):
+    name = "Ravenko Stellmire"
+    with open_receiving_bank(tmp_path, level=8) as gateway:
+        incoming = hold_back(gateway, name)
+        gateway.bank.decide(name, "confirm_hit")
+        gateway.decide_payment(name, "return_payment")
+        gateway.restart()
+        gateway.work()
+        assert gateway.read_blocked_minor(incoming.raw) == 0
+        assert gateway.read_return(incoming)
+        assert gateway.pay_return(incoming)
+        gateway.work()
+        assert gateway.read_payment(name)["state"] == "returned"
 
 
 def test_payment_without_a_message_from_a_listed_account_is_blocked(gateway):
@@ -498,6 +518,7 @@ def test_restore_neither_delivers_a_returned_payment_nor_returns_a_delivered_one
     with open_receiving_bank(tmp_path) as gateway:
         incoming = hold_back(gateway, name)
         if decision == "return":
+            gateway.fund_return()
             gateway.bank.decide(name, "confirm_hit")
             gateway.decide_payment(name, "return_payment")
         else:
@@ -512,7 +533,10 @@ def test_restore_neither_delivers_a_returned_payment_nor_returns_a_delivered_one
         if decision == "return":
             gateway.bank.decide(name, "clear_hit")
             gateway.work()
+            gateway.pass_block_deadline()
+            gateway.work()
             assert gateway.read_payment(name)["state"] == "returned"
+            assert gateway.read_blocked_minor(incoming.raw) == 0
             assert not gateway.is_delivered(incoming)
         else:
             gateway.bank.decide(name, "confirm_hit")

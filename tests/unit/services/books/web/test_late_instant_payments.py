@@ -37,6 +37,7 @@ def test_officers_return_or_release_it_and_the_hub_never_books_it(tmp_path, monk
         returned, name = receive_late(gateway, monkeypatch)
         assert BREACH_REASON in gateway.bank.sign_in().open(gateway.bank.find_hit(name)[0]).text
         gateway.bank.decide(name, "confirm_hit")
+        gateway.fund_return()
         gateway.decide_payment(name, "return_payment")
         gateway.work(4)
         assert gateway.read_return(returned)

@@ -215,7 +215,7 @@ def test_payment_whose_message_a_restore_lost_can_be_assessed_later(gateway):
 
 def test_pending_return_without_an_order_is_screened_and_can_fail(tmp_path):
     name = "Ravenko Stellmire"
-    with open_receiving_bank(tmp_path, level=9) as gateway:
+    with open_receiving_bank(tmp_path) as gateway:
         gateway.bank.import_name(name)
         incoming, ledger = gateway.receive(name), gateway.ledger
         gateway.work()

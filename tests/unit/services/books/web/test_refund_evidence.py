@@ -8,6 +8,7 @@ import pytest
 from sqlalchemy import select
 
 from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.instructions import ResolveAction
@@ -31,12 +32,20 @@ from tests.unit.services.books.web.outgoing_hits import (
     submit_hit,
 )
 
+OVERFLOW_LEVEL = 9
+"""The last level at which blocks overflow after `POOLED_RESTRICTIONS_MAX`."""
+
+
+@pytest.fixture
+def level():
+    return NEWEST
+
 
 @pytest.fixture(params=DATABASES)
-def gateway(request, tmp_path, monkeypatch):
+def gateway(request, tmp_path, monkeypatch, level):
     monkeypatch.setattr(block_coverage, "WAIT_S", 0)
     url = "" if request.param == "sqlite" else request.getfixturevalue("server").create_database()
-    with open_receiving_bank(tmp_path, url) as bank:
+    with open_receiving_bank(tmp_path, url, level) as bank:
         fund(bank, 4 * AMOUNT_MINOR)
         yield bank
 
@@ -120,6 +129,7 @@ def test_accepting_a_gap_releases_no_payment_that_it_may_hide(gateway):
     assert resend(gateway, blocked, is_paid=False) == "RJCT"
 
 
+@pytest.mark.parametrize("level", [OVERFLOW_LEVEL])
 def test_lifting_the_overflow_block_releases_its_payments_unless_any_was_seized(
     gateway, monkeypatch
 ):
@@ -143,6 +153,7 @@ def test_lifting_the_overflow_block_releases_its_payments_unless_any_was_seized(
 
 
 @pytest.mark.parametrize("gateway", ["sqlite"], indirect=True)
+@pytest.mark.parametrize("level", [OVERFLOW_LEVEL])
 def test_reading_a_block_takes_no_more_steps_among_20_000(gateway, monkeypatch):
     monkeypatch.setattr(bounds, "POOLED_RESTRICTIONS_MAX", 1)
     hits = {}

@@ -106,6 +106,7 @@ def test_recovered_messages_of_a_delisted_party_follow_the_ledger(gateway):
     returned, blocked = gateway.receive(NAME), gateway.receive(other)
     gateway.bank.decide(NAME, "confirm_hit")
     gateway.decide_payment(NAME, "return_payment")
+    gateway.fund_return()
     gateway.work()
     assert gateway.pay_return(returned)
     start_witness(gateway)

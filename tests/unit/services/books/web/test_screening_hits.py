@@ -69,6 +69,14 @@ def bank(request, tmp_path_factory):
         yield hit_bank
 
 
+@pytest.fixture(scope="module", params=DATABASES)
+def level_7_bank(request, tmp_path_factory):
+    """A bank whose attester cannot block an amount, and whose root account has only 16 blocks."""
+    url = "" if request.param == "sqlite" else request.getfixturevalue("server").create_database()
+    with open_hit_bank(tmp_path_factory.mktemp("hits"), url, level=7) as hit_bank:
+        yield hit_bank
+
+
 def can_capture(bank, payee, authorization):
     capture = bank.scenario.make_resolve(payee, authorization, ResolveAction.CAPTURE, 1_00)
     return bank.fake_ledger.seal(capture)[0].status == Status.SETTLED
@@ -208,7 +216,8 @@ def test_declined_freeze_records_officer_and_reason(bank):
     assert close_case(bank, path).status == 303
 
 
-def test_held_payment_shows_hit_and_is_blocked_when_confirmed(bank):
+def test_held_payment_shows_hit_and_is_blocked_when_confirmed(level_7_bank):
+    bank = level_7_bank
     payer, payee = bank.customer(), bank.fake_ledger.open(BIRCH)
     held = bank.fake_ledger.make_holdable_payment(payer, payee, 7_00)
     review = bank.scenario.make_restriction(bank.root, payer, RestrictionFlag.REVIEW)
@@ -265,7 +274,7 @@ def test_confirmed_hold_is_blocked_once_and_attester_cannot_lift_it(level_8_bank
 
 
 def test_two_reviewers_lift_a_restriction_on_the_pages(tmp_path):
-    with open_hit_bank(tmp_path, level=9) as bank:
+    with open_hit_bank(tmp_path) as bank:
         scenario, payer = bank.scenario, bank.customer()
         current = APPOINTMENT.decode(bank.fake_ledger.ledger.state.record(appointment_key(ALDER)))
         fields = {
@@ -367,7 +376,8 @@ def screen_root_account(bank):
     bank.scenario.seal("rule funded", bank.scenario.make_policy_change(ALDER, rows), funding)
 
 
-def test_gateway_hits_have_separate_cases_and_amounts(bank):
+def test_gateway_hits_have_separate_cases_and_amounts(level_7_bank):
+    bank = level_7_bank
     screen_root_account(bank)
     for amount_minor in range(1_01, 1_17):
         decline_gateway_payment(bank, "Drovenhall Shipping", amount_minor)

@@ -56,6 +56,14 @@ def gateway(request, tmp_path_factory):
         yield receiving_bank
 
 
+@pytest.fixture(scope="module", params=DATABASES)
+def level_8_gateway(request, tmp_path_factory):
+    """A bank whose ledger blocks money even for an unfunded payment."""
+    url = "" if request.param == "sqlite" else request.getfixturevalue("server").create_database()
+    with open_receiving_bank(tmp_path_factory.mktemp("stopped"), url, level=8) as receiving_bank:
+        yield receiving_bank
+
+
 def report_rejection(gateway, raw, screening=None):
     """Return the status that the payment hub gets for a payment that the ledger has rejected."""
     row = SimpleNamespace(number=1, key=decode_canonical(raw).id)
@@ -107,8 +115,8 @@ def test_recall_that_overtakes_a_payment_with_a_hit_keeps_its_case_open(gateway)
     assert "A reviewer can block it" in gateway.close_case(name).text
 
 
-def test_unfunded_possible_match_is_blocked_once_it_is_confirmed_and_funded(gateway):
-    name = "Odalric Vemmerstad"
+def test_unfunded_possible_match_is_blocked_once_it_is_confirmed_and_funded(level_8_gateway):
+    gateway, name = level_8_gateway, "Odalric Vemmerstad"
     raw = submit_hit(gateway, name, 20_00)
     recall = gateway.scenario.make_resolve(gateway.account, raw, ResolveAction.CANCEL, 20_00)
     gateway.scenario.seal("!recalled", recall)
@@ -283,8 +291,8 @@ def test_ledgers_block_outlives_its_hit_and_lifting_it_releases_one_payment(
         assert list_statuses() == ["BLCK", "RJCT", "RJCT"]
 
 
-def test_case_says_that_a_declined_payment_was_blocked_only_in_part(gateway):
-    name = "Ysmay Corbelane"
+def test_case_says_that_a_declined_payment_was_blocked_only_in_part(level_8_gateway):
+    gateway, name = level_8_gateway, "Ysmay Corbelane"
     fund(gateway, 1_00)
     raw = submit_hit(gateway, name, 5_00, "!declined", options=0)
     gateway.bank.decide(name, "confirm_hit")

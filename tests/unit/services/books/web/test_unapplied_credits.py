@@ -89,6 +89,7 @@ def test_credit_is_unapplied_and_blocked_until_officers_release_it(gateway, tmp_
     assert "its debtor was not screened" in gateway.bank.sign_in().open(path).text
     gateway.bank.decide(f"Payment {credit.uetr}", "clear_hit")
     gateway.restart()
+    gateway.pass_block_deadline()
     pass_grace_period(gateway)
     assert (gateway.read_blocked_minor(credit.raw), is_last_credit_unapplied(gateway)) == (0, False)
 
