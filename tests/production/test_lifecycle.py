@@ -78,7 +78,8 @@ def test_gateway_payment_is_booked_and_delivered_only_if_it_settled(
         for hub in hubs:
             hub.wait_for_booking(order)
     else:
-        assert hubs[1].find_messages(kind, order.uetr, "pacs.008") == []
+        for folder in ("received", "credited"):
+            assert hubs[1].find_messages(folder, order.uetr, "pacs.008") == []
         assert [hub.find_messages("booked", order.uetr) for hub in hubs] == [[], []]
 
 

@@ -95,6 +95,17 @@ def test_aml_controls_guide_matches_command_output(net: RunningNetwork) -> None:
                 names["DIGEST"] = re.findall(r"digest:? ([0-9a-f]{64})", output)[0]
     with net.blocking_wallet("bank-a") as bank:
         assert str(bank.balance(names["BLOCKED"]).amounts["USD"]) == "5500.00"
+    check_blocked_amount_cannot_be_spent(names)
+
+
+def check_blocked_amount_cannot_be_spent(names: dict[str, str]) -> None:
+    """The guide blocks an amount only to seize it."""
+    for command, expected in (
+        ("controls block $DEV 4990.00 USD --as bank-a", "exit 0"),
+        ("pay $SHOP 10.01 USD $AS_DEV", "rejected: DECLINED"),
+        ("pay $SHOP 10.00 USD $AS_DEV", "exit 0"),
+    ):
+        assert expected in run_cli(*Template(command).substitute(names).split()), command
 
 
 @pytest.mark.parametrize("level", [3])

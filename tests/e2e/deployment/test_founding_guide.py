@@ -124,4 +124,7 @@ def test_no_secret_file_is_copied_to_exchange_or_another_party(machines: Machine
         for file in machine.folder.rglob(pattern)
     ]
     assert len(set(secrets)) == len(secrets) > 5 * len(machines)
-    assert not [secret for secret in secrets if secret in published]
+    for secret in secrets:
+        json_escaped = json.dumps(secret.decode("latin-1"))[1:-1].encode()
+        for encoding in (secret, json_escaped, secret.hex().encode()):
+            assert encoding not in published

@@ -399,6 +399,7 @@ async def test_deal_settles_once_and_reports_failure_reasons(net: RunningNetwork
         for wallet, moved in ((seller, 998_500), (buyer, 1_500)):
             entries = await wallet.history(receipts=True)
             assert sum(entry.moved for entry in entries if entry.asset == "USD") == moved
+        assert await get_funds(seller) == ("998500.00", "0.00")
 
         assert reason_code(await buyer.redeem("1000", "BOND27")) == "NOT_ISSUER"
         assert await buyer.pay(issuer.account, "1000", "BOND27")
