@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from fractions import Fraction
 from typing import Final
 
-from sqlalchemy import select
+from sqlalchemy import func, select
 
 from tallystick.contracts.aml.active_limits import group_limits
 from tallystick.contracts.aml.headroom import compute_headroom
@@ -212,6 +212,7 @@ def _iter_limit_usages(snapshot: ReadSnapshot, pairs: Iterable[tuple[int, int]])
         after = fetch_running_totals(snapshot, account, asset, snapshot.last_position)
         sent_minor = after.out_minor - before.out_minor
         sent_minor -= _sum_uncounted_debits(snapshot, account, asset, window_start)
+        sent_minor -= _sum_released_usage(snapshot, account, asset, window_start)
         window = Window(hours_since_epoch(time_ms), min(sent_minor, AMOUNT_MINOR_MAX), 0)
         headroom = compute_headroom(rules, tiers[account], window, assets[asset].code, time_ms)
         yield Usage(
@@ -265,6 +266,32 @@ def _sum_uncounted_debits(snapshot: ReadSnapshot, account: int, asset: int, sinc
     dequeued_minor = sum(snapshot.connection.scalars(dequeued_amounts))
     queued_minor = sum(snapshot.connection.scalars(queued_amounts))
     return int(held_minor + removed_minor + dequeued_minor - queued_minor)
+
+
+def _sum_released_usage(snapshot: ReadSnapshot, account: int, asset: int, since: int) -> int:
+    """Return what an account's authorizations, deals and queued payments since position `since`
+    left unpaid when they ended. Rule R04 releases it if the payment began at level 7 or later.
+    """
+    upgrade = find_upgrade_position(
+        snapshot.connection, snapshot.tables, lambda level: level.releases_limits
+    )
+    if upgrade is None:
+        return 0
+    waits = snapshot.tables.waits.c
+    payments = snapshot.tables.payments.c
+    paid_amount = select(payments.amount_minor).where(
+        payments.position == waits.ended, payments.leg == waits.leg, settled_condition(snapshot)
+    )
+    unpaid_amount = waits.amount_minor - func.coalesce(paid_amount.scalar_subquery(), 0)
+    window = max(since, upgrade), snapshot.last_position
+    unpaid_amounts = select(unpaid_amount).where(
+        waits.payer == account,
+        waits.asset == asset,
+        waits.state != int(PendingState.REVIEW),
+        waits.position.between(*window),
+        waits.ended.between(*window),
+    )
+    return int(sum(snapshot.connection.scalars(unpaid_amounts)))
 
 
 def _load_tiers(snapshot: ReadSnapshot, numbers: Iterable[int]) -> dict[int, int]:
