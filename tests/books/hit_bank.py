@@ -17,6 +17,7 @@ from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
 from tallystick.services.fraud.screening.list_import import import_list
 from tests.books.ledgers import ALDER, AccountHolder
 from tests.books.page_client import PageClient, PagesHarness
+from tests.books.settlement import build_settlement_scenario
 from tests.unit.services.books.web.fake_bank import FakeBank
 from tests.unit.services.fraud.screening.screening_bank import ScreeningBank
 
@@ -122,9 +123,11 @@ class HitBank(FakeBank):
 
 @contextmanager
 def open_hit_bank(folder: Path, url: str = "", level: int = NEWEST) -> Iterator[HitBank]:
-    bank = HitBank()
-    for next_level in range(6, level + 1):
-        bank.fake_ledger.raise_level(next_level)
+    """Yield a bank at `level` whose controls and pending payments have survived every upgrade since
+    level 5.
+    """
+    bank = HitBank(build_settlement_scenario(level=5))
+    bank.fake_ledger.upgrade_to(level)
     harness = PagesHarness(folder, bank.fake_ledger, submitter=bank, url=url)
     harness.app[USAGE] = bank.usage
     with harness:

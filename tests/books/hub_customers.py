@@ -11,6 +11,7 @@ from msgspec import structs
 from sqlalchemy import insert, update
 
 from tallystick.contracts.aml.measures.assessments import MONITORING
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.iso20022.values import Agent
 from tallystick.network.proofs.governance_records import ATTESTER, SETTLEMENT_ACCOUNT
 from tallystick.network.proofs.receipts import Status
@@ -87,11 +88,10 @@ def make_order(debtor, amount: int, creditor=BAKER, agent: str = "", name="pacs.
 
 
 class HubBank:
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, level: int = NEWEST) -> None:
         self.folder = folder
         self.ledger = ledger = FakeLedger(structs.replace(make_test_genesis(), governor=CENTRAL))
-        for level in range(2, 8):
-            ledger.raise_level(level)
+        ledger.upgrade_to(level)
         self.settlement, self.attester, self.checking, self.savings = (
             ledger.open(ALDER) for _ in range(4)
         )
@@ -243,9 +243,9 @@ class HubBank:
 
 @asynccontextmanager
 async def open_hub_bank(
-    database: Database, folder: Path, if_missing: int = HOLD
+    database: Database, folder: Path, if_missing: int = HOLD, level: int = NEWEST
 ) -> AsyncIterator[HubBank]:
-    bank = HubBank(folder)
+    bank = HubBank(folder, level)
     bank.set_up_ledger(if_missing)
     async with screening_bank(database, bank.ledger, folder) as screening:
         await bank.connect(screening)

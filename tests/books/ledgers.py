@@ -20,7 +20,13 @@ from typing import Any, Final
 
 from tallystick.common.errors import require_present
 from tallystick.contracts import Account
-from tallystick.contracts.protocol_levels import LEVELS, level_digest
+from tallystick.contracts.protocol_levels import (
+    LEVEL_KEY,
+    LEVELS,
+    NEWEST,
+    decode_level,
+    level_digest,
+)
 from tallystick.network.proofs.governance_records import RULES_KEY, Limit, decode_limits
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.receipts import OUTCOME, Outcome
@@ -128,7 +134,11 @@ def make_test_genesis() -> Genesis:
 
 @dataclass
 class FakeLedger:
-    """An in-memory network that finalises each block immediately."""
+    """An in-memory network that finalises each block immediately.
+
+    Like a real network, it starts without blocks at level 1, because the books service learns the
+    level from the upgrade blocks. Call `upgrade_to()` unless the test is about an older level.
+    """
 
     genesis: Genesis = field(default_factory=make_test_genesis)
     now_ms: int = START_MS
@@ -180,6 +190,12 @@ class FakeLedger:
         )
         self.changed.append(dict(layer.changes.accounts))
         return [OUTCOME.decode(leaf) for leaf in record.outcomes]
+
+    def upgrade_to(self, level: int = NEWEST) -> None:
+        """Order each remaining protocol upgrade up to `level`, in one block each."""
+        current_level = decode_level(self.ledger.state.record(LEVEL_KEY)).number
+        for next_level in range(current_level + 1, level + 1):
+            self.raise_level(next_level)
 
     def raise_level(self, level: int = 2) -> None:
         """Order a protocol upgrade for which all validators are ready. From the next block, level 2

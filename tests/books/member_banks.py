@@ -24,7 +24,7 @@ NEW_CAP_MINOR: Final = 9_000_000_00
 
 
 class BankScenario(SettlementScenario):
-    """A network at level 7. `places` has the position of each named outcome."""
+    """A network. `places` has the position of each named outcome."""
 
     def change_bank(
         self,
@@ -56,8 +56,7 @@ def start_bank_scenario() -> BankScenario:
     """Return a network at level 7 in which Alder and Birch have funded customers."""
     scenario = BankScenario()
     fake_ledger = scenario.fake_ledger
-    for level in range(2, 8):
-        fake_ledger.raise_level(level)
+    fake_ledger.upgrade_to()
     fake_ledger.seal(
         *(fake_ledger.make_issue(holder, 900_00) for holder in (scenario.alice, scenario.shop))
     )

@@ -1,4 +1,4 @@
-"""A test network at protocol level 5 in which every new kind of outcome occurs."""
+"""A test network in which every outcome of instructions, deals and controls occurs."""
 
 from dataclasses import dataclass, field
 from functools import cache
@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from tallystick.contracts.aml.measures import assessments, totals
 from tallystick.contracts.aml.rule_outcome import HOLD, REJECT
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.payment_refs import encode_refund_reference
 from tallystick.network.proofs.receipts import Outcome, Status
 from tallystick.network.wire.digest import ZERO
@@ -142,10 +143,13 @@ class SettlementScenario:
 @cache
 def shared_settlement_scenario() -> SettlementScenario:
     """Return the shared network. Callers must not add blocks to it."""
+    return build_settlement_scenario()
+
+
+def build_settlement_scenario(level: int = NEWEST) -> SettlementScenario:
     scenario = SettlementScenario()
     network = scenario.fake_ledger
-    for level in range(2, 6):
-        network.raise_level(level)
+    network.upgrade_to(level)
     funded = scenario.alice, scenario.second, scenario.carol, network.get_root_holder(CENTRAL)
     network.seal(
         *(

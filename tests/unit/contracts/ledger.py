@@ -160,7 +160,7 @@ def make_witnesses(*names: str) -> tuple[Witness, ...]:
 @dataclass
 class FakeLedger:
     """A `StateReader` backed by dicts. `execute` builds, validates and executes a block, then
-    applies its writes.
+    applies its writes. It starts at level 1, because it writes the frozen `golden_v1.json`.
     """
 
     genesis: Genesis = field(default_factory=make_genesis)

@@ -22,8 +22,7 @@ class OffsettingLedger:
     def __init__(self) -> None:
         self.scenario = scenario = SettlementScenario()
         ledger, alice, shop = scenario.fake_ledger, scenario.alice, scenario.shop
-        for level in range(2, 7):
-            ledger.raise_level(level)
+        ledger.upgrade_to()
         self.reader = LedgerReader(ledger.ledger)
         central, alder, birch = map(ledger.get_root_holder, (CENTRAL, ALDER, BIRCH))
         self.holders = {"alice": alice, "shop": shop, "central": central, "alder": alder}

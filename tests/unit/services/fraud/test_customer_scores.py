@@ -122,8 +122,6 @@ async def test_changed_input_excuses_only_the_affected_scores(bank, change):
         reviewers = [bank.ledger.open(ALDER) for _ in range(2)]
         accounts = tuple(sorted(reviewer.account for reviewer in reviewers))
         bank.change(Appoint, deciders=accounts, two_above=(), replaces=ZERO)
-        for level in (8, 9):
-            bank.ledger.raise_level(level)
         for reviewer in reviewers:
             bank.ledger.seal(bank.sign(UnlinkCustomer, reviewer, holder=bank.savings.account))
         await bank.catch_up()

@@ -49,8 +49,7 @@ async def test_readyz_requires_one_connected_validator(validators, missing):
 async def test_missing_or_corrupt_sanctions_list_is_a_cause(database, tmp_path):
     list_cause = "a sanctions list is missing or cannot be loaded"
     scenario = SettlementScenario()
-    for level in range(2, 6):
-        scenario.fake_ledger.raise_level(level)
+    scenario.fake_ledger.upgrade_to()
     attester = scenario.attester
     role = NewRole("attester", attester.account, 0, ZERO)
     scenario.seal("role", scenario.make_policy_change(ALDER, roles=(role,)))

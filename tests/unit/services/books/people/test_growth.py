@@ -6,6 +6,7 @@ import pytest
 from sqlalchemy import Engine, delete, event
 
 from tallystick.cli.operator_support.record_kinds import KINDS
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.hub.builders import build_iban
 from tallystick.services.books.backup import key_comparison
 from tallystick.services.books.backup.key_reconciliation import (
@@ -60,10 +61,11 @@ def measure():
 
 
 @pytest.fixture
-async def bank(database, tmp_path, monkeypatch):
+async def bank(database, tmp_path, monkeypatch, request):
     monkeypatch.setattr(key_comparison, "PAGE_ROWS", 2)
     monkeypatch.setattr(purge, "PROMPT_SCRUB_KEYS_MAX", 2)
-    async with open_hub_bank(database, tmp_path) as bank:
+    level = getattr(request, "param", NEWEST)
+    async with open_hub_bank(database, tmp_path, level=level) as bank:
         await prepare_databases(bank.books)
         yield bank
 
@@ -164,6 +166,7 @@ async def test_start_keeps_the_alert_of_a_complete_comparison(bank):
     assert await bank.database.read(list_open_alerts_of_kind, BooksAlertKind.PEOPLE_KEYS)
 
 
+@pytest.mark.parametrize("bank", [7], indirect=True)
 async def test_compression_waits_for_the_protocol_level_and_every_instance(bank, monkeypatch):
     for level in (8, 9, 10):
         bank.ledger.raise_level(level)

@@ -10,6 +10,7 @@ from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.common.time_units import DAY_MS
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire.transactions import Restrict
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.books.app import nightly_job
@@ -37,9 +38,10 @@ YEAR_MS = 367 * DAY_MS
 
 
 @pytest.fixture
-async def bank(database, tmp_path):
+async def bank(database, tmp_path, request):
     """A bank whose customer Erika has paid the baker."""
-    async with open_hub_bank(database, tmp_path) as bank:
+    level = getattr(request, "param", NEWEST)
+    async with open_hub_bank(database, tmp_path, level=level) as bank:
         await pay(bank, ERIKA)
         yield bank
 
@@ -147,6 +149,7 @@ async def test_protection_keeps_both_parties_of_an_expired_payment(bank, protect
     assert list_known(bank) == [ERIKA, BAKER]
 
 
+@pytest.mark.parametrize("bank", [7], indirect=True)
 async def test_message_is_kept_if_the_ledger_may_lack_its_transaction_id(bank, monkeypatch):
     text = samples.sample_document("pacs.008.001.08").replace("<UETR>", "<TxId>T</TxId><UETR>")
     monkeypatch.setattr(samples, "sample_document", lambda _: text)

@@ -29,7 +29,7 @@ from tallystick.wallet.errors import OutcomeUnknown
 from tests.books.ledgers import ALDER
 from tests.books.page_client import PageClient
 from tests.books.queues import QueueScenario
-from tests.books.settlement import shared_settlement_scenario
+from tests.books.settlement import build_settlement_scenario
 from tests.sim.crypto import derive_spend_key
 
 
@@ -37,7 +37,7 @@ from tests.sim.crypto import derive_spend_key
 class FakeBank:
     """Alder Bank. It stands in for the nodes by ordering each transaction in the test ledger."""
 
-    scenario: object = field(default_factory=shared_settlement_scenario.__wrapped__)
+    scenario: object = field(default_factory=build_settlement_scenario)
 
     def __post_init__(self):
         scenario, self.fake_ledger = self.scenario, self.scenario.fake_ledger

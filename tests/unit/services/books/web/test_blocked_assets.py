@@ -29,7 +29,7 @@ from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tests.books.ledgers import ALDER, CENTRAL, load_books
 from tests.books.page_client import PagesHarness
-from tests.books.settlement import SCREENING_ROW
+from tests.books.settlement import SCREENING_ROW, build_settlement_scenario
 from tests.unit.services.books.web.fake_bank import FakeBank, controls_path
 
 BLOCK = RestrictionFlag.BLOCK_AMOUNT
@@ -38,8 +38,7 @@ ALDER_STAFF = Viewer("bank", participant=ALDER)
 
 def new_bank() -> FakeBank:
     """Return Alder Bank at level 6, with a screening rule in both assets."""
-    bank = FakeBank()
-    bank.fake_ledger.raise_level(6)
+    bank = FakeBank(build_settlement_scenario(level=6))
     bank.scenario.seal(
         "rule",
         bank.scenario.make_policy_change(
@@ -214,7 +213,7 @@ async def test_recalled_hold_leaves_held_payments_list(database):
 @pytest.fixture(scope="module")
 def bank(tmp_path_factory):
     bank = new_bank()
-    bank.fake_ledger.raise_level(7)
+    bank.fake_ledger.upgrade_to()
     bank.harness = PagesHarness(tmp_path_factory.mktemp("assets"), bank.fake_ledger, submitter=bank)
     bank.harness.app[USAGE] = bank.usage
     with bank.harness:

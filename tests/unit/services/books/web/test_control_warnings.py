@@ -148,9 +148,8 @@ def read_warnings(scenario, folder):
 
 @pytest.fixture
 def scenario():
-    """A network at level 8 whose warnings are a week old."""
+    """A network whose warnings are a week old."""
     scenario = start_bank_scenario()
-    scenario.fake_ledger.raise_level(8)
     authority = NewRole("freeze-authority", scenario.authority.account, 0, ZERO)
     scenario.seal("authority", scenario.make_policy_change(CENTRAL, roles=(authority,)))
     seize(scenario, "old-seizure")

@@ -150,7 +150,7 @@ def test_turnover_and_limit_usage_count_paid_amounts(ask, scenario):
     )
     assert usd_turnover.reserved_after_minor == 33_00 + 800_00
     used_minor = ask(get_allowance, SUPERVISOR, account_id, "USD").used_minor
-    assert used_minor == 100_08 + 120_00 + 33_00 + 7_00 + 55_00
+    assert used_minor == 100_08 + 95_00 + 33_00 + 55_00 + 800_00
 
 
 @pytest.mark.parametrize("newest_first", [False, True])
@@ -312,8 +312,7 @@ def test_views_list_legs_and_reserved_funds(ask):
 async def test_netting_pass_posts_credits_first(database):
     """No ledger queues yet, so two rejected instructions are rewritten as a queue and its pass."""
     scenario = SettlementScenario()
-    for level in range(2, 6):
-        scenario.fake_ledger.raise_level(level)
+    scenario.fake_ledger.upgrade_to()
     alice, shop = scenario.alice, scenario.shop
     instructions = [
         scenario.make_instruction(payer, (payer, payee, "USD", 10_00))

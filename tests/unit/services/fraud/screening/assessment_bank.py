@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.contracts.aml.measures.assessments import MONITORING, SCREENING
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.governance_records import ATTESTER
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
@@ -38,7 +39,7 @@ async def env(tmp_path, monkeypatch, request):
     """Alder Bank, whose attester is the service. Its customer has 100.00 USD. A parameter sets
     the protocol level and the screening row's `if_missing`.
     """
-    last_level, if_missing = getattr(request, "param", (4, 0))
+    level, if_missing = getattr(request, "param", (NEWEST, 0))
     monkeypatch.setattr(score_requests, "TIME_BUDGET_S", 60)
     ledger = FakeLedger(replace(make_test_genesis(), governor=CENTRAL))
     payer, attester, listed, other, stranger = (
@@ -47,8 +48,7 @@ async def env(tmp_path, monkeypatch, request):
     ledger.seal(ledger.make_issue(payer, 100_00))
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
     async with screening_bank(database, ledger, tmp_path) as bank:
-        for level in range(2, last_level + 1):
-            ledger.raise_level(level)
+        ledger.upgrade_to(level)
         rows = (
             LimitRow(SCREENING.number, 0, False, 0, REJECT, if_missing),
             LimitRow(MONITORING.number, 0, False, 0, HOLD),

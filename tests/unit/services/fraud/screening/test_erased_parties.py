@@ -3,6 +3,7 @@
 import pytest
 
 from tallystick.cli.operator_support.record_kinds import KINDS
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.people.erasure import delete_records, destroy_keys, erase_subject
 from tallystick.services.compliance.screening.hits import ScreenedParty
@@ -22,7 +23,7 @@ from tests.unit.services.fraud.screening.assessment_bank import REJECT, env
 __all__ = ["env"]  # fixtures
 
 
-@pytest.mark.parametrize("env", [(4, REJECT)], indirect=True)
+@pytest.mark.parametrize("env", [(NEWEST, REJECT)], indirect=True)
 @pytest.mark.parametrize("is_stored_during_erasure", [False, True])
 async def test_outgoing_payment_of_erased_party_has_no_result(env, is_stored_during_erasure):
     ledger, books, vault = env.fake_ledger, env.bank.books, env.bank.vault

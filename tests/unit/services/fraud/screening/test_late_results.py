@@ -2,6 +2,7 @@
 
 import pytest
 
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.services.compliance.cases.pending_payments import list_pending_payments
@@ -15,7 +16,7 @@ from tests.unit.services.fraud.screening.assessment_bank import HOLD, env
 
 __all__ = ["env"]  # fixtures
 
-AT_LEVEL_8 = pytest.mark.parametrize("env", [(8, HOLD)], indirect=True)
+HOLD_IF_MISSING = pytest.mark.parametrize("env", [(NEWEST, HOLD)], indirect=True)
 
 
 def hold_payments(env, *payments) -> None:
@@ -68,7 +69,7 @@ def set_hold_rule(env, condition: str) -> None:
     env.monitor.active = {ALDER: parse_text(text)}
 
 
-@AT_LEVEL_8
+@HOLD_IF_MISSING
 async def test_only_clear_payments_are_released_and_each_is_attested_once(env, monkeypatch):
     monkeypatch.setattr(late_results, "BATCH_SIZE", 2)
     set_hold_rule(env, "sent_24h > 25")
@@ -79,7 +80,7 @@ async def test_only_clear_payments_are_released_and_each_is_attested_once(env, m
     assert (await service.list_held_amounts(), len(service.sent)) == ([1, 2, 10_00], 2)
 
 
-@AT_LEVEL_8
+@HOLD_IF_MISSING
 async def test_payment_is_released_once_its_payee_has_a_name(env):
     hold_payments(env, (env.stranger, 2))
     service = Service(env)
@@ -89,7 +90,7 @@ async def test_payment_is_released_once_its_payee_has_a_name(env):
     assert await service.list_held_amounts() == []
 
 
-@AT_LEVEL_8
+@HOLD_IF_MISSING
 async def test_rule_that_matched_only_before_the_attempt_keeps_the_hold(env):
     await env.submit(env.fake_ledger.make_transfer(env.payer, env.other, 1))
     env.fake_ledger.now_ms += 40 * 86_400_000

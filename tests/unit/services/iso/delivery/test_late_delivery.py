@@ -16,8 +16,7 @@ HOUR_MS = 3_600_000
 
 
 async def test_queued_payment_is_delivered_after_announced_deadline(fake_ledger, tmp_path):
-    for level in range(2, 7):
-        fake_ledger.raise_level(level)
+    fake_ledger.upgrade_to()
     payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
     fake_ledger.seal(
         fake_ledger.make_transfer(

@@ -10,7 +10,6 @@ import pytest
 from msgspec import structs
 from sqlalchemy import delete, update
 
-from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.iso20022.message_proof import verify_message
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import derive_payment_id
@@ -47,8 +46,7 @@ banks, store = offered_payments.banks, offered_payments.store
 
 
 async def test_deadline_is_inclusive_and_only_blocks_decide(banks, fake_ledger):
-    for level in range(2, NEWEST + 1):
-        fake_ledger.raise_level(level)
+    fake_ledger.upgrade_to()
     payment = await accept(banks)
     payment.seal(-1)
     payment.ledger.now_ms += 7_200_000  # an outage, with the payment in a prepared block

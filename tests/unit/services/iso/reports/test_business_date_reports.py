@@ -26,8 +26,7 @@ NEXT = TODAY + timedelta(days=3)
 def fake_ledger() -> FakeLedger:
     """A ledger on which the USD day closes after a minute, and `NEXT` opens a minute later."""
     ledger = FakeLedger()
-    for level in range(2, 7):
-        ledger.raise_level(level)
+    ledger.upgrade_to()
     payer, payee, start_ms = (
         ledger.get_root_holder(ALDER),
         ledger.get_root_holder(BIRCH),
