@@ -413,8 +413,8 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self._telemetry.on_trace(event)
         if event.name == "block-final":
             self.final_blocks.notify()
-        if event.name == "alarm":
-            _log.warning("alarm", **event.facts)
+        if event.name in ("alarm", "poison-block"):
+            _log.warning(event.name, **event.facts)
         if event.name == "peer-garbage":
             peer = event.facts["peer"]
             invariant(
