@@ -114,18 +114,22 @@ class FreezeWatch:
             keys = [link for link in links if isinstance(link, bytes)]
             scope = links, count_customer_payments(snapshot.connection, keys)
             if scope == self._scope and time.monotonic() < self._rest_until_s:
-                return _omit_paused(search(self._paused_digests)) if self._paused_digests else {}
+                return (
+                    _omit_paused_payments(search(self._paused_digests))
+                    if self._paused_digests
+                    else {}
+                )
             self._scope = scope
         self._rest_until_s = 0.0
         payments = search()
         self._paused_digests = list(payments.paused.values())
-        frozen = _omit_paused(payments)
+        frozen = _omit_paused_payments(payments)
         if not (frozen or payments.has_unknown):
             self._rest_until_s = time.monotonic() + rest_s
         return frozen
 
 
-def _omit_paused(payments: customer_freezes.UnstoppedPayments) -> dict[bytes, set[bytes]]:
+def _omit_paused_payments(payments: customer_freezes.UnstoppedPayments) -> dict[bytes, set[bytes]]:
     return {id_: freezes for id_, freezes in payments.frozen.items() if id_ not in payments.paused}
 
 
