@@ -60,6 +60,10 @@ writer wait for its transaction.
 """
 REST_S: Final = 0.1
 """The pause after such a step. A waiting SQLite writer tries again at this interval."""
+DISCARD_INTERVAL_MS: Final = 60_000
+"""How often results from other lists are discarded while this instance's lists stay the same.
+Another instance can have stored them, or a loss of data can have brought them back.
+"""
 
 _IS_INBOUND: Final = REQUESTS.c.commitment.is_not(None)
 _AWAITS_MONEY: Final = REQUESTS.c.is_clear.is_(False) & REQUESTS.c.position.is_(None)
@@ -91,17 +95,18 @@ class IncomingScreening:
         self._screener = screener
         self._books = screener.books
         self._clock_ms = clock_ms
-        self._digests: dict[int, bytes] = {}
-        """The lists for which each bank's earlier results have been discarded."""
+        self._discards: dict[int, tuple[bytes, int]] = {}
+        """For which lists each bank's other results were last discarded, and when."""
 
     async def screen_messages(self) -> bool:
         """Screen one page of each bank's messages, and return whether more are waiting."""
-        database = self._books.database
+        database, now_ms = self._books.database, self._clock_ms()
         lists_by_bank = dict(self._screener.lists)
         for bank, lists in lists_by_bank.items():
-            if self._digests.get(bank) != lists.digest:
+            digest, discarded_ms = self._discards.get(bank, (None, 0))
+            if digest != lists.digest or abs(now_ms - discarded_ms) >= DISCARD_INTERVAL_MS:
                 await database.write_durably(_discard_results, bank, lists.digest)
-                self._digests[bank] = lists.digest
+                self._discards[bank] = lists.digest, now_ms
         if not await database.read(lambda connection: connection.scalar(_HAS_WORK)):
             return False
         return any([await self._screen_page(*item) for item in lists_by_bank.items()])
@@ -309,7 +314,7 @@ def _discard_results(connection: Connection, bank: int, lists_digest: bytes) -> 
     """Have the bank's undelivered messages screened again, unless they were against these lists."""
     is_outdated = REQUESTS.c.is_clear.is_not(None), REQUESTS.c.lists != lists_digest
     has_bank = REQUESTS.c.bank.in_(screening_requests.encode_banks(bank))
-    statement = update(REQUESTS).where(has_bank, *is_outdated)
+    statement = update(REQUESTS).where(has_bank, REQUESTS.c.is_screened.is_not(False), *is_outdated)
     change_rows(connection, Topic.SCREENED, statement.values(is_screened=False))
 
 

@@ -4,7 +4,7 @@ import asyncio
 from unittest.mock import Mock
 
 import pytest
-from sqlalchemy import insert, text
+from sqlalchemy import insert, text, update
 
 from localnet.waiting import TIMEOUT_S
 from tallystick.deploy.compliance.checks import _BankChecks
@@ -20,7 +20,9 @@ from tallystick.services.compliance.screening.hits import (
     add_hit,
 )
 from tallystick.services.database.tables.restores import IDENTITY
+from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.fraud.screening.administration import read_bank_status
+from tallystick.services.fraud.screening.incoming_payments import DISCARD_INTERVAL_MS
 from tallystick.services.iso.identity import Identity
 from tallystick.services.iso.inquiries.payment_finder import PaymentFinder
 from tallystick.services.iso.inquiries.shared_reads import SharedReads
@@ -76,6 +78,20 @@ def test_lost_confirmation_reopens_the_hit_once(gateway):
     cases = gateway.bank.read_json("/v1/cases")["cases"]
     pages = [gateway.bank.sign_in().open(f"/cases/{case['number']}").text for case in cases]
     assert any("a later decision may have been lost" in page for page in pages)
+
+
+def test_cleared_credit_is_released_although_another_instance_used_other_lists(gateway):
+    gateway.bank.import_name(NAME)
+    incoming = gateway.receive(NAME)
+    gateway.bank.decide(NAME, "clear_hit")
+    gateway.screen()
+    outdated = update(REQUESTS).values(lists=bytes(32))
+    gateway.run(gateway.database.write(lambda connection: connection.execute(outdated).rowcount))
+    gateway.work()
+    assert not gateway.is_delivered(incoming)
+    gateway.ledger.now_ms += DISCARD_INTERVAL_MS
+    gateway.work()
+    assert gateway.is_delivered(incoming)
 
 
 def test_released_but_undelivered_message_waits_for_the_new_decision(gateway):
