@@ -62,8 +62,8 @@ from tallystick.wallet.core.display_text import escape_controls, format_timestam
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.transaction_description import describe_transaction_change
 from tallystick.wallet.errors import BadFile, NotSent
+from tallystick.wallet.governance.approval_files import encode_approvals, read_approvals
 from tallystick.wallet.governance.approval_submission import send_approved_transaction
-from tallystick.wallet.governance.upgrade_approvals import encode_approvals, read_approvals
 
 app = top_level_group("approval")
 app.command("list")(listed.list_approvals)

@@ -230,8 +230,8 @@ def restore(
     Before you restore, stop every service that uses the books database. If the command is
     interrupted, run it again.
     """
-    from tallystick.cli.operator_support.record_kinds import KINDS
     from tallystick.deploy.bank.books_restore import restore_books
+    from tallystick.deploy.bank.record_kinds import KINDS
     from tallystick.services.books.backup import restoration
 
     settings = load_config(config)

@@ -26,7 +26,7 @@ from tallystick.wallet.core.directory_change import get_published_digest
 from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.core.outcomes import Outcome, Settled
 from tallystick.wallet.errors import BadFile
-from tallystick.wallet.governance.upgrade_approvals import read_approvals
+from tallystick.wallet.governance.approval_files import read_approvals
 from tallystick.wallet.tabular.text_encoding import to_utf8
 
 app = top_level_group("directory")

@@ -42,13 +42,13 @@ from tallystick.wallet.core.upgrade_readiness import (
     ReadyAnswer,
 )
 from tallystick.wallet.errors import WalletError
+from tallystick.wallet.governance.approval_files import encode_approvals, get_target_level
 from tallystick.wallet.governance.protocol_upgrade import (
     ValidatorsNotReady,
     build_upgrade_approvals,
     collect_latest_readiness,
     find_approvable_level,
 )
-from tallystick.wallet.governance.upgrade_approvals import encode_approvals, get_target_level
 from tallystick.wallet.governance.upgrade_series import (
     UpgradeSeries,
     plan_approved_upgrades,

@@ -18,7 +18,6 @@ import typer
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.options import BooksConfigFile, ErasureCertificates, Json
 from tallystick.cli.operator_support.output import CommandError, print_result
-from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.cli.personal_data.report import (
     NOT_ERASABLE,
     ambiguous_person_message,
@@ -35,6 +34,7 @@ from tallystick.deploy.bank.books_session import (
     read_erased_key_ids,
     run_with_books,
 )
+from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.services.books.people import erasure, person_separation
 from tallystick.services.books.people.certified_erasure import (
     ErasureForbidden,

@@ -2,7 +2,7 @@
 
 from unittest.mock import patch
 
-from tallystick.cli.operator_support.record_kinds import KINDS
+from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.services.books.people import purge
 
 

@@ -10,11 +10,11 @@ from tallystick.wallet.core.upgrade_readiness import (
     ReadyAnswer,
 )
 from tallystick.wallet.errors import BadFile
+from tallystick.wallet.governance.approval_files import get_target_level
 from tallystick.wallet.governance.protocol_upgrade import (
     derive_upgrade_id,
     fetch_level_range,
 )
-from tallystick.wallet.governance.upgrade_approvals import get_target_level
 from tallystick.wallet.governance.upgrade_submission import submit_upgrade
 from tallystick.wallet.reads.protocol_level import wait_for_lagging_nodes
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 from sqlalchemy import text
 
-from tallystick.cli.operator_support.record_kinds import KINDS
+from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.services.books.backup import key_reconciliation, restoration
 from tallystick.services.books.backup.creation import create_backup
 from tallystick.services.books.backup.restoration import RestoreSource

@@ -5,7 +5,7 @@ from unittest.mock import patch
 import pytest
 from sqlalchemy import select, update
 
-from tallystick.cli.operator_support.record_kinds import KINDS
+from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Appoint, UnlinkCustomer
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data

@@ -6,9 +6,9 @@ import json
 import pytest
 from sqlalchemy import select
 
-from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.common.errors import OperationalError
 from tallystick.common.time_units import DAY_MS
+from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.compliance.cases import sheets
 from tallystick.services.books.compliance.cases.export import export_case

@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from tallystick import services
-from tallystick.cli.operator_support import record_kinds as kinds
+from tallystick.deploy.bank import record_kinds as kinds
 
 
 def test_every_record_kind_is_registered():

@@ -10,8 +10,8 @@ from unittest.mock import Mock, patch
 import pytest
 from sqlalchemy import text
 
-from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.services.books.backup import key_reconciliation
 from tallystick.services.books.backup.postgres_store import build_client_settings
 from tallystick.services.books.backup.stores import open_backup_store

@@ -13,10 +13,10 @@ import pytest
 from msgspec import structs
 from sqlalchemy import delete, update
 
-from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.cli.personal_data import commands
 from tallystick.common.errors import OperationalError
 from tallystick.common.time_units import DAY_MS
+from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.hub.builders import build_iban
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import derive_payment_id, parse_uetr_id

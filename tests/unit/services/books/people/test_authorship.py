@@ -3,8 +3,8 @@
 import pytest
 from sqlalchemy import text
 
-from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.services.books.backup.key_reconciliation import prepare_databases
 from tallystick.services.books.people import payee_directory
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data

@@ -9,9 +9,9 @@ from datetime import date
 
 import pytest
 
-from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.cli.personal_data.report import format_subject_data, subject_data_to_json
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.database.cache.local_cache import QueryCache
 from tallystick.services.database.cursor import LedgerPosition

@@ -5,8 +5,8 @@ from collections import Counter
 import pytest
 from sqlalchemy import Engine, delete, event
 
-from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.contracts.protocol_levels import NEWEST
+from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.hub.builders import build_iban
 from tallystick.services.books.backup import key_comparison
 from tallystick.services.books.backup.key_reconciliation import (

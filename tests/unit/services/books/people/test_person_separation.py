@@ -6,9 +6,9 @@ from itertools import count
 
 import pytest
 
-from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.cli.personal_data.report import subject_data_to_json
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.services.books.people import payee_directory, person_separation
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.books.webhooks import subscriptions

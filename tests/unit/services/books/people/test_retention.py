@@ -6,11 +6,11 @@ from unittest.mock import Mock
 import pytest
 from sqlalchemy import insert, update
 
-from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.common.time_units import DAY_MS
 from tallystick.contracts.protocol_levels import NEWEST
+from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.network.wire.transactions import Restrict
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.books.app import nightly_job

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
-from tallystick.cli.operator_support.record_kinds import KINDS
+from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.services.books.compliance.cases import pages as case_pages
 from tallystick.services.books.compliance.cases.export import export_case
 from tallystick.services.books.compliance.cases.export_verification import verify_export

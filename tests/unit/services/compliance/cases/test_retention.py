@@ -5,9 +5,9 @@ from datetime import date
 import pytest
 from sqlalchemy import text
 
-from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.cli.personal_data.report import format_subject_data, subject_data_to_json
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.backup import key_reconciliation
 from tallystick.services.books.people.erasure import (

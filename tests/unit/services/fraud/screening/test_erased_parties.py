@@ -2,8 +2,8 @@
 
 import pytest
 
-from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.contracts.protocol_levels import NEWEST
+from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.people.erasure import delete_records, destroy_keys, erase_subject
 from tallystick.services.compliance.screening.hits import ScreenedParty

@@ -6,8 +6,8 @@ from prometheus_client import CollectorRegistry, generate_latest
 from sqlalchemy import select, update
 from structlog.testing import capture_logs
 
-from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.network.iso20022.messages import iter_messages
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.people.erasure import delete_records, erase_subject
