@@ -198,7 +198,9 @@ class ValidatorKeys:
             staged_signers = open_staged_keys(self._config, self._files)
         except (OperationalError, OSError) as error:
             _log.warning("cannot open the staged keys", why=str(error))
-        signers = [(self.vote, self.checkpoint), *([staged_signers] if staged_signers else [])]
+        signers = [(self.vote, self.checkpoint)]
+        if staged_signers:
+            signers.append(staged_signers)
         return tuple(
             SigningKeys(vote.public_key.hex(), checkpoint.public_key.hex() if checkpoint else "")
             for vote, checkpoint in signers

@@ -31,10 +31,10 @@ def restore_node_ledger(
         keys=load_node_keys(settings),
         opens=load_keys(key_sources),
     )
-    return result, _may_have_signed(settings)
+    return result, _has_votes_or_lost_guard(settings)
 
 
-def _may_have_signed(settings: NodeConfig) -> bool:
+def _has_votes_or_lost_guard(settings: NodeConfig) -> bool:
     """Return True if a validator's guard is lost, or if it or the restored ledger shows a vote."""
     if settings.guard is None:
         return False

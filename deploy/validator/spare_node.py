@@ -139,7 +139,10 @@ def prepare_spare(
     card = {"id": spare_id, "name": old_config.name, "certificate": pem, "host": host, "port": port}
     write_output(folder / "card.json", msgspec.json.encode(card))
     for path in folder.rglob("*"):  # the ledger is about to depend on these files
-        sync_file(path) if path.is_file() else sync_folder(path)
+        if path.is_file():
+            sync_file(path)
+        else:
+            sync_folder(path)
     write_output(folder / "node.toml", config_text.encode())  # last: it marks a complete folder
     sync_folder(folder.parent)
     peer_table = (

@@ -27,9 +27,10 @@ class OutcomeSummary:
 
 def summarize_outcome(outcome: Outcome) -> OutcomeSummary:
     reason: RejectReason | None = BY_NUMBER.get(outcome.reason)
+    unknown_code = str(outcome.reason) if outcome.reason else None
     return OutcomeSummary(
         "final" if outcome.final else "waiting",
         Status(outcome.status).name.lower(),
-        reason.code if reason else str(outcome.reason) if outcome.reason else None,
+        reason.code if reason else unknown_code,
         reason.sentence if reason else "",
     )

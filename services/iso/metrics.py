@@ -139,8 +139,15 @@ class GatewayMetrics:
 
     def count_offer(self, offer: Offer) -> None:
         """Count an offer's final status. Only the instance that has stored it may call this."""
-        failure = "refused" if offer.refusal else "unpaid" if offer.was_accepted else "unanswered"
-        self._offers.labels("settled" if offer.state is OfferState.SETTLED else failure).inc()
+        if offer.state is OfferState.SETTLED:
+            outcome = "settled"
+        elif offer.refusal:
+            outcome = "refused"
+        elif offer.was_accepted:
+            outcome = "unpaid"
+        else:
+            outcome = "unanswered"
+        self._offers.labels(outcome).inc()
 
     def count_status(self, verdict: Verdict, received_ms: int) -> None:
         """Count a payment's status. Only the instance that has stored it may call this."""

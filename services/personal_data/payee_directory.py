@@ -498,7 +498,8 @@ def _encode_payee(payee: Payee) -> bytes:
 
 def _decode_payee(data: bytes, holder: bytes | None) -> Payee:
     """Decode an entry's plaintext. Entries of earlier releases end after the account number."""
-    return Payee(*msgspec.msgpack.decode(data), *(msgspec.msgpack.decode(holder) if holder else ()))
+    holder_fields = msgspec.msgpack.decode(holder) if holder else ()
+    return Payee(*msgspec.msgpack.decode(data), *holder_fields)
 
 
 def _associated_data(bank: int, entry_id: bytes = b"") -> str:

@@ -362,10 +362,11 @@ def _parse_choice(entry: Entry, name: str, choices: Mapping[str, T], default: T 
 def _parse_wait_ms(entry: Entry) -> int:
     text, wait_ms_max = entry.values["wait"], bounds.ASSESSMENT_WAIT_MS_MAX
     match = _DURATION.fullmatch(" ".join(text.lower().split()))
-    wait_ms = (
-        wait_ms_max + 1 if match is None else int(match[1]) * (1_000 if match[2] == "s" else 1)
-    )
-    if wait_ms > wait_ms_max:
+    wait_ms = None
+    if match is not None:
+        unit_ms = 1_000 if match[2] == "s" else 1
+        wait_ms = int(match[1]) * unit_ms
+    if wait_ms is None or wait_ms > wait_ms_max:
         entry.raise_field_error(
             "wait", f"wait must be 0 ms to {wait_ms_max} ms, such as 200 ms, not {text!r}"
         )

@@ -70,5 +70,10 @@ class RandomSource:
         style = self.unit()
         if style < 0.15:
             return max(50, int(dollars * 100))
-        step = 1 if style < 0.4 or dollars < 10 else 5 if dollars < 200 else 50
+        if style < 0.4 or dollars < 10:
+            step = 1
+        elif dollars < 200:
+            step = 5
+        else:
+            step = 50
         return max(1, int(dollars / step + 0.5)) * step * 100

@@ -18,11 +18,11 @@ def run_for_bank(
 ) -> T:
     """Apply pending migrations, and run `operation` with the database and the bank's number."""
 
-    async def run_checked(books: Books) -> T:
+    async def migrate_and_run_operation(books: Books) -> T:
         bank_id = resolve_bank(await books.load_banks(), bank)
         await books.database.read(require_migrated_tables)
         books_file = require_present(settings.books, "the database is open without books.toml")
         await apply_pending_migrations(books, load_books_config(books_file))
         return await operation(books, bank_id, settings)
 
-    return query_books(settings, run_checked)
+    return query_books(settings, migrate_and_run_operation)

@@ -67,7 +67,9 @@ def sum_hub_payments(
         .where(columns.time_ms > since_ms)
         .group_by(*groups)
     )
-    ranges = [columns.person.in_(people), *([columns.account.in_(accounts)] if accounts else [])]
+    ranges = [columns.person.in_(people)]
+    if accounts:
+        ranges.append(columns.account.in_(accounts))
     return {
         (person, account, asset): int(high) * _HALF + int(low)
         for person, account, asset, high, low in connection.execute(query.where(or_(*ranges)))

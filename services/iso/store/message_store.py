@@ -131,9 +131,12 @@ def find_messages(connection: Connection, keys: Iterable[bytes]) -> dict[bytes, 
 
 def find_numbers(connection: Connection, keys: Sequence[bytes]) -> dict[bytes, int]:
     """Return the number of the message under each of up to 16,384 keys, in one statement."""
+    if not keys:
+        return {}
     # Each length of the list is another large statement in the connection's cache.
-    padded = [*keys, *keys[:1] * (2 ** (len(keys) - 1).bit_length() - len(keys))]
-    rows = connection.execute(_NUMBERS, {"keys": padded}).all() if keys else ()
+    padded_length = 2 ** (len(keys) - 1).bit_length()
+    padding = [keys[0]] * (padded_length - len(keys))
+    rows = connection.execute(_NUMBERS, {"keys": [*keys, *padding]}).all()
     return {row.key: build_number(row.number, row.file) for row in rows}
 
 
