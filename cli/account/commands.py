@@ -2,7 +2,6 @@
 their keys and seeds, and issue assets.
 """
 
-from dataclasses import replace
 from typing import Annotated, Any
 
 import typer
@@ -19,7 +18,7 @@ from tallystick.wallet.core.display_text import format_timestamp
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotSent
-from tallystick.wallet.reads.controls import read_usage
+from tallystick.wallet.procedures.headroom import fetch_balance_within_limits
 from tallystick.wallet.reads.node_reader import Balance
 
 app = top_level_group("account")
@@ -187,18 +186,8 @@ def issue(
 
 
 def _read_balance(holder: WalletOptions, account_id: str, confirmed: bool) -> tuple[Balance, Terms]:
-    """Return the balance, with its headroom lowered to what the visible limit rows allow."""
-
     async def call(wallet: Wallet) -> tuple[Balance, Terms]:
-        account_balance = await wallet.balance(confirmed=confirmed)
-        usage = await read_usage(wallet.reader, wallet.terms, account_balance.account)
-        headroom = {}
-        for code, headroom_minor in account_balance.headroom_minor.items():
-            limit_minor = usage.headroom_minor(code, wallet.terms)
-            headroom[code] = (
-                headroom_minor if limit_minor is None else min(headroom_minor, limit_minor)
-            )
-        return replace(account_balance, headroom_minor=headroom), wallet.terms
+        return await fetch_balance_within_limits(wallet, confirmed), wallet.terms
 
     return holder.run_for_account(call, account_id)
 

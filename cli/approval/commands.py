@@ -41,7 +41,6 @@ from tallystick.cli.wallet_support.submission import send_and_report
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.proofs.json_format import transaction_to_document
-from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
     ActivateSpare,
     Change,
@@ -61,8 +60,12 @@ from tallystick.wallet.core.approvals import Approval
 from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.transaction_description import describe_transaction_change
-from tallystick.wallet.errors import BadFile, NotSent
-from tallystick.wallet.governance.approval_files import encode_approvals, read_approvals
+from tallystick.wallet.errors import BadFile
+from tallystick.wallet.governance.approval_files import (
+    encode_approvals,
+    merge_approval_files,
+    read_approvals,
+)
 from tallystick.wallet.governance.approval_submission import send_approved_transaction
 
 app = top_level_group("approval")
@@ -131,25 +134,12 @@ def merge(
     if out.exists() and not any(file.exists() and out.samefile(file) for file in files):
         hint = "It may contain other signatures. Merge it too, or choose another name."
         raise BadFile(f"{out} already exists", hint=hint)
-    path = files[0]
-    try:
-        if bank_setup.is_setup_file(path):
-            from tallystick.deploy.bank.setup_approval import SetupApproval
+    if bank_setup.is_setup_file(files[0]):
+        from tallystick.deploy.bank.setup_approval import merge_setup_files
 
-            setup = SetupApproval.read(path, wallet.digester)
-            for path in files:
-                setup.merge(SetupApproval.read(path, wallet.digester))
-            setup.write(out)
-        else:
-            series = read_approvals(path, wallet.digester)
-            for path in files:
-                other = read_approvals(path, wallet.digester)
-                if len(other) != len(series):
-                    raise NotSent(RejectReason.BAD_FIELD, "it has other transactions")
-                series = list(map(approvals.merge, series, other))
-            write_output(out, encode_approvals(series), private=True)
-    except NotSent as error:
-        raise BadFile(f"{path}: {error.message}", hint="Nothing was written.") from None
+        merge_setup_files(files, out, wallet.digester)
+    else:
+        merge_approval_files(files, out, wallet.digester)
     show(out, network, json)
 
 

@@ -6,10 +6,8 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Final
 
-import duckdb
-
 from tallystick.cli.operator_support.output import fail, print_result
-from tallystick.node.maintenance.export.sql_views import connect_to_export
+from tallystick.node.maintenance.export.sql_views import query_export
 
 ROWS_MAX: Final = 100_000
 """Maximum number of rows to print. `COPY` writes a result of any size to a file."""
@@ -17,25 +15,8 @@ ROWS_MAX: Final = 100_000
 
 def run_query(folder: Path, sql: str, as_json: bool) -> None:
     """Run SQL on an export, and print the result of its last statement."""
-    if not any(folder.glob("day=*")):
-        fail(f"{folder} does not contain an exported day")
-    if "=" in str(folder.resolve()):
-        fail(
-            f"the path {folder.resolve()} contains '='. DuckDB reads NAME=VALUE as a partition, "
-            "which replaces the column NAME in every row. Rename or move the folder"
-        )
-    try:
-        with connect_to_export(folder) as connection:
-            if not connection.extract_statements(sql):
-                fail("the query is empty")
-            result = connection.execute(sql)
-            column_names = [column[0] for column in result.description or ()]
-            rows = [
-                [_to_json_value(value, as_json) for value in row]
-                for row in result.fetchmany(ROWS_MAX + 1)
-            ]
-    except duckdb.Error as error:
-        fail(str(error))
+    column_names, values = query_export(folder, sql, ROWS_MAX + 1)
+    rows = [[_to_json_value(value, as_json) for value in row] for row in values]
     if len(rows) > ROWS_MAX:
         fail(
             f"the result has more than {ROWS_MAX:,} rows. Add a LIMIT, or write it to a file with "

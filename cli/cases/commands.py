@@ -16,10 +16,7 @@ from tallystick.cli.extras import BOOKS
 from tallystick.cli.operator_support.options import BooksConfigFile, Json
 from tallystick.cli.operator_support.output import CommandError, print_result
 from tallystick.cli.wallet_support.options import GenesisFile
-from tallystick.common.clock import unix_ms
-from tallystick.deploy.bank.books_session import (
-    run_with_books,
-)
+from tallystick.deploy.bank.books_session import run_with_books
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.services.books.compliance.cases.export_verification import (
     read_export,
@@ -88,20 +85,13 @@ def access_log(
     BOOKS.require()
     from tallystick.services.compliance.cases.access_log_queries import (
         AccessQuery,
-        list_access_entries,
-    )
-    from tallystick.services.database.store.access_log import (
-        OPERATOR_AUTHOR,
-        Access,
-        append_access_log_entry,
+        view_log_as_operator,
     )
 
     async def show_entries(books: "Books", _: "BooksConfig") -> None:
         institution_id = _resolve_institution(await books.load_banks(), institution)
         query = AccessQuery(user, before=before, limit=limit)
-        page = await books.database.read(list_access_entries, books.keys, institution_id, query)
-        view_record = Access(institution_id, unix_ms(), OPERATOR_AUTHOR, "view", "access log")
-        await books.database.write_durably(append_access_log_entry, view_record)
+        page = await view_log_as_operator(books, institution_id, query)
         lines = []
         for entry in page.entries:
             digest = entry.digest if entry.action == "export" else ""
@@ -132,9 +122,7 @@ def verify_access_log(
     older backup.
     """
     BOOKS.require()
-    from tallystick.services.compliance.cases.access_log_queries import (
-        verify_access_log_chain,
-    )
+    from tallystick.services.compliance.cases.access_log_queries import verify_access_log_chain
 
     async def check_log(books: "Books", _: "BooksConfig") -> None:
         institution_id = _resolve_institution(await books.load_banks(), institution)

@@ -10,32 +10,16 @@ import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.options import DEFAULT_GENESIS_FILE, GenesisFile, Json
-from tallystick.cli.wallet_support.output import (
-    Finished,
-    exit_with_error,
-    show_json,
-    show_pairs,
-)
+from tallystick.cli.wallet_support.output import Finished, exit_with_error, show_json, show_pairs
 from tallystick.cli.wallet_support.proof_files import read_proof
 from tallystick.cli.wallet_support.verification_output import build_check_documents, show_checks
 from tallystick.cli.wallet_support.wallet_factory import load_genesis_file
-from tallystick.network.proofs import checkpoints
-from tallystick.network.proofs.checkpoints import (
-    CheckpointDocument,
-    transparency_log_origin,
-)
-from tallystick.network.proofs.signed_notes import (
-    parse_note,
-    parse_vkey,
-)
+from tallystick.network.proofs.checkpoints import transparency_log_origin
+from tallystick.network.proofs.signed_notes import parse_vkey
 from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED, Check
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.errors import Untrusted
-from tallystick.wallet.verification.checkpoint_audit import (
-    audit_history,
-    verify_checkpoint_signatures,
-)
+from tallystick.wallet.verification.checkpoint_audit import audit_history, verify_checkpoint_file
 
 app = top_level_group("checkpoint")
 
@@ -73,27 +57,10 @@ def verify(
     content = read_proof(file)
     try:
         witness_keys = [parse_vkey(vkey) for vkey in witness or ()]
-        is_json_document = content.lstrip().startswith(b"{")
-        if is_json_document:
-            if witness_keys:
-                raise Refused(
-                    RejectReason.BAD_CERTIFICATE,
-                    "a JSON checkpoint document has no cosignatures; to check witnesses, "
-                    "verify the note (the checkpoint's signed text form) instead",
-                )
-            document = checkpoints.checkpoint_from_bytes(content)
-            result = checkpoints.verify_checkpoint(document, trusted_genesis)
-            checks = list(result.checks)
-            summary = _summarize_checkpoint(document)
-        else:
-            note = parse_note(content)
-            epochs = () if by is None else checkpoints.checkpoint_from_bytes(read_proof(by)).epochs
-            checks = verify_checkpoint_signatures(note, trusted_genesis, witness_keys, epochs)
-            summary = {
-                "height": note.head.size - 1,
-                "link": None,
-                "history_root": note.head.root,
-            }
+        read_document = None if by is None else partial(read_proof, by)
+        checks, summary = verify_checkpoint_file(
+            content, trusted_genesis, witness_keys, read_document
+        )
     except Refused as refusal:
         hint = (
             "Expected a signed note or a file written by `tallystick checkpoint show --out`. "
@@ -141,18 +108,6 @@ def audit(
         exit_with_error(error, json, EXIT_NOT_VERIFIED)
     _print_verification(checks, {}, json)
     raise Finished(0 if all(check.ok for check in checks) else EXIT_NOT_VERIFIED)
-
-
-def _summarize_checkpoint(document: CheckpointDocument) -> dict[str, int | bytes | None]:
-    """Extract a checkpoint's height, block hash and history root (the Merkle root of the block
-    hashes) for display. This does not verify the checkpoint.
-    """
-    statement = document.checkpoint.statement
-    return {
-        "height": statement.height,
-        "link": statement.link,
-        "history_root": statement.history_root,
-    }
 
 
 def _print_verification(

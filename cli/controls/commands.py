@@ -27,6 +27,7 @@ from tallystick.wallet.core import control_builder
 from tallystick.wallet.core.control_builder import parse_hash
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.errors import BadFile, NotFound
+from tallystick.wallet.procedures.pending_payments import recall_by_digest
 from tallystick.wallet.transport.secret_file import read_secret_text
 
 app = top_level_group("controls")
@@ -267,13 +268,7 @@ def recall(
     async def recall_payment(wallet: Wallet) -> Outcome:
         with convert_refusals():
             payment_digest = parse_hash(digest, "the digest")
-        for payment in await wallet.reserved_payments(holder):
-            if payment.reference.digest == payment_digest:
-                return await wallet.recall(payment, id=sender.id, timeout_s=sender.timeout_s)
-        raise NotFound(
-            f"no payment with this digest reserves funds of account {holder}; nothing was sent",
-            hint="`tallystick controls reserved ACCOUNT` lists the payments that are pending.",
-        )
+        return await recall_by_digest(wallet, holder, payment_digest, sender.id, sender.timeout_s)
 
     sender.send(recall_payment)
 

@@ -12,19 +12,17 @@ from tallystick.cli.wallet_support.options import Force, Json, Reader
 from tallystick.cli.wallet_support.output import show_json, show_result, show_table
 from tallystick.common.atomic_files import write_output
 from tallystick.contracts.aml.explanations import explain_control_finding, format_restrictions
-from tallystick.network.proofs.control_records import NO_POLICY, POLICY_RECORD, Restriction
-from tallystick.network.proofs.governance_records import decode_limits
+from tallystick.network.proofs.control_records import Restriction
 from tallystick.network.wire.text_checks import is_valid_code
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.avoidable_rules import build_replacement_file, find_avoidable_rules
 from tallystick.wallet.core.change_description import format_grouped_amount, format_limit_row
 from tallystick.wallet.core.control_description import format_grounds
 from tallystick.wallet.core.display_text import format_timestamp
 from tallystick.wallet.core.outcomes import Interim
 from tallystick.wallet.core.tx_builder import Terms
-from tallystick.wallet.errors import Denied
 from tallystick.wallet.history.control_history import RestrictionChange
+from tallystick.wallet.procedures.limit_rules import fetch_visible_rules, render_avoidable_rules_fix
 from tallystick.wallet.reads.controls import AccountControls
 
 STARTER_TEMPLATE = Path(__file__).with_name("templates") / "limits.toml"
@@ -213,38 +211,13 @@ def rules(*, reader: Reader, json: Json = False) -> None:
     The data is verified against the genesis file. `record show rules` lists the per-payment and
     24-hour limits, which also apply.
     """
-
-    async def fetch_rules(wallet: Wallet) -> list[dict[str, Any]]:
-        await wallet.learn_assets()
-        rows = await _fetch_policy_rules(wallet, "network", "limits")
-        for bank in await wallet.learn_banks():
-            try:
-                rows += await _fetch_policy_rules(wallet, bank.name, f"bank-limits/{bank.id}")
-            except Denied:
-                continue  # A bank's rules are confidential to it and to supervisors.
-        return rows
-
-    rule_rows = reader.run(fetch_rules, key=False)
+    rule_rows = reader.run(fetch_visible_rules, key=False)
     if json:
         show_json({"rules": rule_rows})
     elif rule_rows:
         show_table(("set by", "asset", "tier", "rule"), [list(row.values()) for row in rule_rows])
     else:
         typer.echo("no rules are set")
-
-
-async def _fetch_policy_rules(wallet: Wallet, owner: str, prefix: str) -> list[dict[str, Any]]:
-    rows: list[dict[str, Any]] = []
-    for asset in sorted(wallet.terms.exponents):
-        record = await wallet.state_record(f"{prefix}/{asset}")
-        policy = NO_POLICY if record.value is None else POLICY_RECORD.decode(record.value)
-        for tier, limit_set in enumerate(policy.tiers):
-            if not limit_set:
-                continue
-            for row in limit_set.rows:
-                rule = format_limit_row(row, asset, wallet.terms)
-                rows.append({"set_by": owner, "asset": asset, "tier": tier, "rule": rule})
-    return rows
 
 
 def starter(
@@ -271,10 +244,3 @@ def gaps(*, reader: Reader, json: Json = False) -> None:
         typer.echo(text, nl=False)
     else:
         typer.echo("every rule applies to every kind of payment", err=True)
-
-
-async def render_avoidable_rules_fix(wallet: Wallet) -> str:
-    """Return the change file that replaces all avoidable rules, or "" if there are none."""
-    record = await wallet.state_record("rules")
-    avoidable = find_avoidable_rules(decode_limits(record.value), record.block.header.height)
-    return build_replacement_file(avoidable) if avoidable else ""

@@ -16,17 +16,11 @@ from tallystick.cli.wallet_support.wallet_factory import load_genesis_file
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.deploy.founding import directory
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.transactions import Transaction
 from tallystick.services.iso.directory import signed_file
-from tallystick.services.iso.directory.listing import Listing
-from tallystick.wallet.argument_checks import parse_or_generate_id
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.approvals import build_signed_transaction
-from tallystick.wallet.core.directory_change import get_published_digest
 from tallystick.wallet.core.display_text import escape_controls
-from tallystick.wallet.core.outcomes import Outcome, Settled
+from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.errors import BadFile
-from tallystick.wallet.governance.approval_files import read_approvals
 from tallystick.wallet.tabular.text_encoding import to_utf8
 
 app = top_level_group("directory")
@@ -88,33 +82,23 @@ def publish(
 
     async def publish_listing(wallet: Wallet) -> Outcome:
         typer.echo("\n".join(map(escape_controls, listing.describe())), err=sender.json)
-        bank_files = await directory.collect_bank_files(wallet, listing, exchange, _warn)
-        if approval_file is not None:
-            approved = _read_approved_publication(approval_file, listing, wallet)
-            outcome = await wallet.send(approved, timeout_s=sender.timeout_s)
-        else:
-            if not yes and options.approvals is None:
-                confirm_signing()
-            wallet.prepares_approvals = False  # the last approver would not write the file
-            change = directory.build_publication(wallet, listing, parse_or_generate_id(sender.id))
-            outcome = await wallet.send_once(change, sender.timeout_s)
-        if isinstance(outcome, Settled):
-            published = signed_file.SignedDirectory(listing, outcome.receipt, bank_files)
-            directory.write_directory_file(wallet, published, exchange)
-        return outcome
+        confirm = confirm_signing if not yes and options.approvals is None else None
+        return await directory.publish_listing(
+            wallet,
+            listing,
+            exchange,
+            approval_file,
+            id_=sender.id,
+            timeout_s=sender.timeout_s,
+            confirm=confirm,
+            warn=_warn,
+        )
 
     if approval_file is None:
         sender.send(publish_listing)
     else:
         reader = replace(options, approvals=None)
         send_and_report(reader, publish_listing, sender.json, needs_key=False)
-
-
-def _read_approved_publication(path: Path, listing: Listing, wallet: Wallet) -> Transaction:
-    approval = read_approvals(path, wallet.digester)[0]
-    if get_published_digest(approval.transaction) != listing.digest:
-        raise BadFile(f"{path} does not approve this list", hint="Name a new approval file.")
-    return build_signed_transaction(approval)
 
 
 def _warn(message: str) -> None:

@@ -4,6 +4,7 @@ They use the books service's API with the officer's own token, so the permission
 are those of the case pages.
 """
 
+from functools import partial
 from typing import Annotated, Final
 
 import typer
@@ -25,12 +26,15 @@ from tallystick.network.wire.money import format_amount
 from tallystick.network.wire.text_checks import plain
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.display_text import escape_controls, format_timestamp
-from tallystick.wallet.core.screening_statements import compute_change_id
-from tallystick.wallet.errors import BadFile, DecisionUnknown, NotFound, WalletError
+from tallystick.wallet.errors import BadFile, DecisionUnknown
 from tallystick.wallet.history.screening_hits import HitState, ScreeningHit, StoppedPayment
+from tallystick.wallet.procedures.hit_review import (
+    decide_hit,
+    decide_payment,
+    find_change,
+    find_hit,
+)
 
-ID_PREFIX_MIN: Final = 6
-"""Shortest accepted prefix of an id, so that a typing error does not select another hit."""
 _CONSEQUENCES: Final = {
     "cleared": "Payments of this party proceed, paused ones resume, and incoming ones are "
     "delivered. Any other amount that is already blocked must still be released",
@@ -89,7 +93,7 @@ def list_(
 @app.command()
 def show(case: Case, hit: Hit, *, reader: Reader, json: Json = False) -> None:
     """Show a sanctions hit: which list entries matched and why, and any earlier decisions."""
-    screening_hit = reader.run(lambda wallet: _find_hit(wallet, case, hit), key=False)
+    screening_hit = reader.run(lambda wallet: find_hit(wallet, case, hit), key=False)
     if json:
         show_json(screening_hit)
         return
@@ -133,7 +137,7 @@ def clear(
     Requires an officer's personal token. If your bank requires dual approval, a second compliance
     officer must also run the command. With `four_eyes` in bank.toml, each signs with --keystore.
     """
-    _decide_hit(reader, case, hit, "cleared", reason, reverse=reverse, json=json)
+    _run_hit_decision(reader, case, hit, "cleared", reason, reverse=reverse, json=json)
 
 
 @app.command()
@@ -153,7 +157,7 @@ def confirm(
     rejected, and incoming payments stay blocked. If the sanctioned party is your customer, their
     accounts are frozen.
     """
-    _decide_hit(
+    _run_hit_decision(
         reader, case, hit, "confirmed", reason, no_freeze_reason, reverse=reverse, json=json
     )
 
@@ -178,7 +182,7 @@ def return_(
     Requires an officer's personal token. If your bank requires dual approval, a second compliance
     officer must also run the command. With `four_eyes` in bank.toml, each signs with --keystore.
     """
-    _decide_payment(reader, (case, hit, payment), reason, is_return=True, json=json)
+    _run_payment_decision(reader, (case, hit, payment), reason, is_return=True, json=json)
 
 
 @app.command()
@@ -196,7 +200,7 @@ def waive(
     Requires an officer's personal token. If your bank requires dual approval, a second compliance
     officer must also run the command. With `four_eyes` in bank.toml, each signs with --keystore.
     """
-    _decide_payment(reader, (case, hit, payment), reason, is_return=False, json=json)
+    _run_payment_decision(reader, (case, hit, payment), reason, is_return=False, json=json)
 
 
 @app.command()
@@ -216,51 +220,47 @@ def changes(*, reader: Reader, json: Json = False) -> None:
 @app.command()
 def approve(change: ChangeId, *, holder: Holder, json: Json = False) -> None:
     """Sign a change of screening with your reviewer's key. It needs two reviewers."""
-    _decide_change(holder, change, is_approval=True, json=json)
+    _run_change_decision(holder, change, is_approval=True, json=json)
 
 
 @app.command()
 def decline(change: ChangeId, *, reader: Reader, json: Json = False) -> None:
     """Decline a change of screening, and void the signature that it has."""
-    _decide_change(reader, change, is_approval=False, json=json)
+    _run_change_decision(reader, change, is_approval=False, json=json)
 
 
-def _decide_change(options: WalletOptions, text: str, *, is_approval: bool, json: bool) -> None:
+def _run_change_decision(
+    options: WalletOptions, text: str, *, is_approval: bool, json: bool
+) -> None:
     async def submit_decision(wallet: Wallet) -> bool:
-        for change in await wallet.books.hits.list_changes():
-            if compute_change_id(change.statement) == text.strip().lower():
-                typer.echo(escape_controls(change.statement), err=True)
-                wallet.signer = load_reviewer_key(options) if is_approval else None
-                return await wallet.books.hits.decide_change(change, approve=is_approval)
-        raise NotFound(f"no change {text!r} is waiting", hint="Run `tallystick hits changes`.")
+        change = await find_change(wallet, text)
+        typer.echo(escape_controls(change.statement), err=True)
+        wallet.signer = load_reviewer_key(options) if is_approval else None
+        return await wallet.books.hits.decide_change(change, approve=is_approval)
 
     try:
         is_waiting = options.run(submit_decision, key=False)
     except DecisionUnknown as error:
         exit_with_error(error, json, EXIT_NOT_FINAL)
-    state = "signed" if is_waiting else "approved" if is_approval else "declined"
-    next_step = "A second reviewer must sign too." if is_waiting else "Tell the operator."
+    if is_waiting:
+        state, next_step = "signed", "A second reviewer must sign too."
+    else:
+        state = "approved" if is_approval else "declined"
+        next_step = "Tell the operator."
     show_result(json, {"state": state}, f"The change is {state}. {next_step}")
 
 
-def _decide_payment(
+def _run_payment_decision(
     reader: WalletOptions, target: tuple[int, str, str], reason: str, *, is_return: bool, json: bool
 ) -> None:
     """Return one of a hit's payments or waive its outstanding step, and print its new state."""
     case, hit_id, reference = target
 
     async def submit_decision(wallet: Wallet) -> StoppedPayment:
-        hit = await _find_hit(wallet, case, hit_id)
-        payment = _find_payment(hit, reference)
-        wallet.signer = load_reviewer_key(reader) if hit.statements else None
-        hits = wallet.books.hits
-        await (hits.return_payment if is_return else hits.waive_step)(hit, payment, reason)
-        try:
-            return _find_payment(await _find_hit(wallet, case, hit.id), payment.reference)
-        except WalletError as error:
-            raise DecisionUnknown(
-                f"the decision was recorded, but its result could not be read: {error}"
-            ) from None
+        load_key = partial(load_reviewer_key, reader)
+        return await decide_payment(
+            wallet, case, hit_id, reference, reason, load_key, is_return=is_return
+        )
 
     if not plain(reason).strip():
         raise BadFile("--reason is empty", hint="State the reason for your decision.")
@@ -269,20 +269,6 @@ def _decide_payment(
     except DecisionUnknown as error:
         exit_with_error(error, json, EXIT_NOT_FINAL)
     show_result(json, payment, escape_controls(_describe_payment(payment)))
-
-
-def _find_payment(hit: ScreeningHit, reference: str) -> StoppedPayment:
-    """Return the hit's only payment whose reference starts with this text."""
-    prefix = reference.strip().lower().removeprefix("0x")
-    hint = "Pass a payment's reference from `tallystick hits show` as --payment."
-    if 0 < len(prefix) < ID_PREFIX_MIN:
-        raise BadFile(f"a reference must have at least {ID_PREFIX_MIN} hex digits", hint=hint)
-    matches = [payment for payment in hit.payments if payment.reference.startswith(prefix)]
-    if not matches:
-        raise NotFound("the hit has no such payment that is held back or outstanding", hint=hint)
-    if len(matches) > 1:
-        raise BadFile(f"the hit has {len(matches)} payments", hint=hint)
-    return matches[0]
 
 
 def _describe_payment(payment: StoppedPayment) -> str:
@@ -299,7 +285,7 @@ def _describe_payment(payment: StoppedPayment) -> str:
     return " ".join(parts)
 
 
-def _decide_hit(
+def _run_hit_decision(
     reader: WalletOptions,
     case: int,
     hit_id: str,
@@ -312,24 +298,10 @@ def _decide_hit(
 ) -> None:
 
     async def submit_decision(wallet: Wallet) -> ScreeningHit:
-        target = await _find_hit(wallet, case, hit_id)
-        hits = wallet.books.hits
-        if target.state not in ("open", state) and not reverse:
-            raise BadFile(
-                f"the hit is already {target.state}",
-                hint="Nothing was changed. Pass --reverse to reverse that decision.",
-            )
-        if state == "cleared":
-            wallet.signer = load_reviewer_key(reader) if target.statements else None
-            await hits.clear(target, reason)
-        else:
-            await hits.confirm(target, reason, no_freeze_reason=no_freeze_reason)
-        try:
-            return await _find_hit(wallet, target.case, target.id)
-        except WalletError as error:
-            raise DecisionUnknown(
-                f"the decision was recorded, but its result could not be read: {error}"
-            ) from None
+        load_key = partial(load_reviewer_key, reader)
+        return await decide_hit(
+            wallet, case, hit_id, state, reason, load_key, no_freeze_reason, reverse=reverse
+        )
 
     if not plain(reason).strip():
         raise BadFile("--reason is empty", hint="State the reason for your decision.")
@@ -352,21 +324,6 @@ def _decide_hit(
     )
     if state == "confirmed" and no_freeze_reason is None and hit.unfrozen_accounts:
         typer.echo("The fraud service now freezes the accounts. Check with `tallystick hits show`.")
-
-
-async def _find_hit(wallet: Wallet, case: int, text: str) -> ScreeningHit:
-    """Return the case's only hit whose id starts with `text`."""
-    prefix = text.strip().lower().removeprefix("0x")
-    hint = "Copy the case's number and the hit's id from `tallystick hits list --all`."
-    if len(prefix) < ID_PREFIX_MIN:
-        raise BadFile(f"a hit's id must have at least {ID_PREFIX_MIN} hex digits", hint=hint)
-    matches = [hit for hit in await wallet.books.hits.in_case(case) if hit.id.startswith(prefix)]
-    if not matches:
-        raise NotFound(f"case {case} has no hit {text!r}", hint=hint)
-    if len(matches) > 1:
-        ids = ", ".join(hit.id for hit in matches)
-        raise BadFile(f"{text!r} matches several hits: {ids}", hint="Give the whole id.")
-    return matches[0]
 
 
 def _describe_pending_steps(hit: ScreeningHit) -> dict[str, object]:

@@ -4,7 +4,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime
-from functools import partial
 from pathlib import Path
 
 import typer
@@ -13,17 +12,12 @@ from tallystick.cli.ledger.progress_output import ProgressDisplay
 from tallystick.cli.operator_support.options import load_node_settings
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.errors import format_error
-from tallystick.deploy.validator.ledger_backup import write_backup
+from tallystick.deploy.validator.ledger_backup import back_up_node
 from tallystick.deploy.validator.ledger_restore import restore_node_ledger
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.node.config import NodeConfig
 from tallystick.node.maintenance.backup.restore import RestoreResult
 from tallystick.node.maintenance.backup.retention import BackupSeries
-from tallystick.node.maintenance.backup.writer import BackupWriter
-from tallystick.node.maintenance.ledger_source import (
-    load_keys,
-    load_node_keys,
-)
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.preflight import load_genesis
 
@@ -65,12 +59,7 @@ def back_up_ledger(
     settings = load_node_settings(config, files=not host)
     settings = replace(settings, api_host=host or settings.api_host)
     display = ProgressDisplay(as_json)
-    keys = load_node_keys(settings) if key is None else load_keys([key])
-    encryption_key = keys[-1] if keys else None
-    open_writer = partial(
-        BackupWriter, destination, load_genesis(settings), display, encryption_key
-    )
-    manifest = write_backup(settings, open_writer, token)
+    manifest, encryption_key = back_up_node(settings, destination, token, key, display)
     display.finish()
     document: dict[str, object] = {
         "folder": str(destination),

@@ -10,10 +10,7 @@ from typing import Any
 
 import typer
 
-from tallystick.cli.controls.reports import render_avoidable_rules_fix
-from tallystick.cli.level.outdated_clients import (
-    warn_of_outdated_clients,
-)
+from tallystick.cli.level.outdated_clients import warn_of_outdated_clients
 from tallystick.cli.wallet_support.approval_option import report_approval_file
 from tallystick.cli.wallet_support.outcome_output import (
     build_outcome_document,
@@ -55,6 +52,7 @@ from tallystick.wallet.governance.upgrade_series import (
     plan_latest_upgrades,
 )
 from tallystick.wallet.governance.upgrade_submission import submit_upgrade
+from tallystick.wallet.procedures.limit_rules import render_avoidable_rules_fix
 
 
 async def send_upgrade(

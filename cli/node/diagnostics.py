@@ -2,7 +2,6 @@
 respond, they show its last halt diagnosis.
 """
 
-import json
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated, Any, NoReturn
@@ -14,13 +13,11 @@ from tallystick.cli.operator_support.options import Config, Json, load_node_sett
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.address import HostPort
 from tallystick.common.atomic_files import write_output
+from tallystick.deploy.validator.halt_diagnosis import read_last_diagnosis
 from tallystick.deploy.validator.node_query import query_node
 from tallystick.network.proofs.equivocation_file import evidence_from_document, evidence_to_bytes
 from tallystick.network.wire.errors import Refused
 from tallystick.node.config import NodeConfig
-
-DIAGNOSIS_BYTES_MAX = 16 * 1024 * 1024
-"""Maximum size of a diagnosis file that is read. A real one contains only a few hundred steps."""
 
 
 def why_stalled(
@@ -115,7 +112,7 @@ def _fail_no_response(settings: NodeConfig, error: Exception) -> NoReturn:
     """
     address = HostPort(settings.api_host, settings.api_port)
     messages = [f"no response from {settings.name} at {address}: {error}"]
-    diagnosis = _read_last_diagnosis(settings.data / "diagnosis")
+    diagnosis = read_last_diagnosis(settings.data / "diagnosis")
     if diagnosis is None:
         messages.append("there is no halt diagnosis: start the node, or check its last log output")
     else:
@@ -123,15 +120,3 @@ def _fail_no_response(settings: NodeConfig, error: Exception) -> NoReturn:
         messages.append(f"it last halted with: {halt_reason}")
         messages.append(f"read {path} before restarting the node")
     fail(*messages)
-
-
-def _read_last_diagnosis(folder: Path) -> tuple[Path, str] | None:
-    """Return the newest diagnosis file and its message, or None if there is none."""
-    try:
-        newest = max(folder.glob("halt-*.json"), key=lambda path: path.stat().st_mtime_ns)
-        if newest.stat().st_size > DIAGNOSIS_BYTES_MAX:
-            return newest, "(the file is too large to be a diagnosis)"
-        document = json.loads(newest.read_text(encoding="utf-8"))
-        return newest, str(document["sentence"])
-    except (OSError, ValueError, KeyError, TypeError):
-        return None

@@ -5,7 +5,7 @@ books service stores and validates the entries, and records who changed what and
 `wallet.payment_files.payee_directory` resolves the payees of a payment file.
 """
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Final, TypeVar
@@ -26,14 +26,13 @@ from tallystick.wallet.core.display_text import escape_controls, format_timestam
 from tallystick.wallet.core.payee_file import (
     FILE_BYTES_MAX,
     FILE_ROWS_MAX,
-    PayeeFile,
-    PayeeLine,
     parse_payees,
     split_into_batches,
 )
 from tallystick.wallet.core.payment_columns import LineError
 from tallystick.wallet.errors import BadFile, NotFound
 from tallystick.wallet.history.payees import AddedPayees, KnownPayee, Payees
+from tallystick.wallet.procedures.payee_import import import_batches
 from tallystick.wallet.transport.network_file import read_size_limited_file
 
 T = TypeVar("T")
@@ -232,33 +231,10 @@ def import_(
     for check in passes:
         options = {"replace": replace, "check": check, "additional": additional}
         result, errors = _call_payee_directory(
-            reader, partial(_import_batches, payees, batches, options)
+            reader, partial(import_batches, payees, batches, options)
         )
         _exit_on_errors(file, errors, json, added=0 if check else result.added)
     _show_added_payees(result, json, dry_run)
-
-
-async def _import_batches(
-    file: PayeeFile,
-    batches: Sequence[Sequence[PayeeLine]],
-    options: Mapping[str, bool],
-    directory: Payees,
-) -> tuple[AddedPayees, list[LineError]]:
-    """Return the totals of the batches up to the first with errors, and those errors."""
-    added = known = replaced = 0
-    errors: list[LineError] = []
-    for batch in batches:
-        result = await directory.add([line.texts for line in batch], **options)
-        added += result.added
-        known += result.known
-        replaced += result.replaced
-        errors += (
-            file.make_error(batch[conflict.place].line, conflict.field, conflict.sentence)
-            for conflict in result.wrong
-        )
-        if errors:
-            break
-    return AddedPayees(added, known, replaced), errors
 
 
 def _exit_on_errors(file: Path, errors: Sequence[LineError], json: bool, added: int = 0) -> None:

@@ -2,14 +2,12 @@
 subject requests.
 """
 
-import asyncio
 import json
 import shlex
-import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 from datetime import UTC, date, datetime
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -29,36 +27,25 @@ from tallystick.cli.personal_data.report import (
 )
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.common.clock import unix_ms
-from tallystick.common.errors import OperationalError
-from tallystick.deploy.bank.books_session import (
-    read_erased_key_ids,
-    run_with_books,
-)
+from tallystick.deploy.bank.books_session import read_erased_key_ids, run_with_books
+from tallystick.deploy.bank.personal_data import prepare_disclosure, run_maintenance
 from tallystick.deploy.bank.record_kinds import KINDS
-from tallystick.services.books.people import erasure, person_separation
+from tallystick.services.books.people import erasure
 from tallystick.services.books.people.certified_erasure import (
     ErasureForbidden,
     ErasureResult,
     erase_and_certify,
-    log_access,
 )
-from tallystick.services.books.people.erasure import (
-    SubjectData,
-    fetch_all_payments,
-    load_subject_data,
-)
-from tallystick.services.books.people.person_scope import (
-    NameChoice,
-    NameChoiceRequired,
-    find_people,
-)
-from tallystick.services.books.people.person_separation import separate_corrected_people
+from tallystick.services.books.people.erasure import SubjectData
+from tallystick.services.books.people.person_scope import NameChoice, NameChoiceRequired
 from tallystick.services.books.people.purge import purge_traces
-from tallystick.services.books.people.retention import RetentionResult, RetentionRun
+from tallystick.services.books.people.subject_requests import (
+    NoUniquePerson,
+    find_person,
+    load_person,
+    separate_identifiers,
+)
 from tallystick.services.database.read_snapshot import Books
-from tallystick.services.iso.screening.withheld_records import omit_withheld_records
-from tallystick.services.iso.store.needed_messages import has_needed_messages
-from tallystick.services.personal_data.identifiers import NAME, identifiers_for_query
 from tallystick.services.personal_data.vault import PersonId
 
 if TYPE_CHECKING:
@@ -91,13 +78,14 @@ def show(
     """Show all data stored about a person, and when it may be erased."""
 
     async def show_person(books: Books, settings: "BooksConfig") -> None:
-        data = await _load_person(books, person, NameChoice(names or (), is_all=True), "view")
+        data = await load_person(books, KINDS, person, NameChoice(names or (), is_all=True), "view")
         today = datetime.now(UTC).date()
         document = subject_data_to_json(data, settings.keep_years, today)
         document["names"] = list(data.names)
         print_result(as_json, document, *format_subject_data(data, settings.keep_years, today))
 
-    run_with_books(config, show_person)
+    with _explain_search_errors():
+        run_with_books(config, show_person)
 
 
 @people_app.command("export")
@@ -115,40 +103,31 @@ def export(
 
     async def export_person(books: Books, settings: "BooksConfig") -> None:
         check_writable(output, private=True)
-        data = await _load_person(books, person, NameChoice(names or (), all_names), "export")
-        records = await books.database.read(omit_withheld_records, data.records)
-        # A legal hold would tell the person that they, or a counterparty, are under investigation.
-        disclosed_data = replace(data, records=records, hold=None, protected_count=0)
-        document = subject_data_to_json(
-            disclosed_data, settings.keep_years, datetime.now(UTC).date()
-        )
-        for account in document["accounts"]:
-            account_id = bytes.fromhex(account["account"])
-            account["payments"] = [
-                payment_to_json(payment)
-                for payment in await fetch_all_payments(books, account_id)
-                if data.shared.is_own_payment(account_id, payment.time_ms)
-            ]
+        disclosure = await prepare_disclosure(books, person, NameChoice(names or (), all_names))
+        today = datetime.now(UTC).date()
+        document = subject_data_to_json(disclosure.data, settings.keep_years, today)
+        for account, payments in zip(document["accounts"], disclosure.payments, strict=True):
+            account["payments"] = [payment_to_json(payment) for payment in payments]
         content = json.dumps(document, indent=2, ensure_ascii=False).encode() + b"\n"
         write_output(output, content, private=True)
-        hold_reason = None if data.hold is None else data.hold[0]
         result: dict[str, object] = {
             "file": str(output),
             "bytes": len(content),
-            "legal_hold": hold_reason,
+            "legal_hold": disclosure.hold_reason,
         }
         summary = (
             f"{output}: {len(content):,} bytes, readable only by you. Delete it once the "
             "person has received it"
         )
         messages = [summary]
-        if hold_reason is not None:
-            messages.append(f"The file does not mention the legal hold: {hold_reason}")
-        if any(len(records[kind]) < len(data.records[kind]) for kind in records):
+        if disclosure.hold_reason is not None:
+            messages.append(f"The file does not mention the legal hold: {disclosure.hold_reason}")
+        if disclosure.has_withheld_records:
             messages.append("The file omits incoming messages that are withheld from your hub.")
         print_result(as_json, result, *messages)
 
-    run_with_books(config, export_person)
+    with _explain_search_errors():
+        run_with_books(config, export_person)
 
 
 @people_app.command("erase")
@@ -201,11 +180,12 @@ def erase(
         if certificate is None:
             await _set_legal_hold(books, person, hold, as_json)
             return
-        target = await _find_person(books, person), NameChoice(names or (), all_names)
-        with _explain_name_choice():
-            await _erase_person(books, settings, *target, certificate, request, yes, as_json)
+        person_id = await find_person(books, KINDS, person)
+        choice = NameChoice(names or (), all_names)
+        await _erase_person(books, settings, person_id, choice, certificate, request, yes, as_json)
 
-    run_with_books(config, erase_or_hold)
+    with _explain_search_errors():
+        run_with_books(config, erase_or_hold)
 
 
 @people_app.command("separate")
@@ -226,27 +206,9 @@ def separate(
     """
 
     async def separate_person(books: Books, _: "BooksConfig") -> None:
-        person_ids = {
-            await _find_person(books, identifier, as_account=True) for identifier in identifiers
-        }
-        linked_person_ids, all_identifiers = books.keys.get_ids_and_identifiers(min(person_ids))
-        unique_identifiers = {text for text in all_identifiers if not text.startswith(NAME)}
-        matches_per_argument = [
-            unique_identifiers.intersection(identifiers_for_query(identifier))
-            for identifier in identifiers
-        ]
-        if not all(matches_per_argument):
-            raise CommandError(
-                "BAD_FIELD",
-                "specify IBANs, ledger accounts or BIC/numbers of one person; names cannot be used",
-            )
-        await person_separation.separate_person(
-            books, KINDS, linked_person_ids[0], set().union(*matches_per_argument)
+        remaining_identifiers, separated_identifiers = await separate_identifiers(
+            books, KINDS, identifiers
         )
-        remaining_identifier = min(unique_identifiers.difference(*matches_per_argument))
-        separated_identifier = min(matches_per_argument[0])
-        remaining_identifiers = _list_linked_identifiers(books, remaining_identifier)
-        separated_identifiers = _list_linked_identifiers(books, separated_identifier)
         lines = (
             f"one person: {', '.join(remaining_identifiers)}",
             f"the other: {', '.join(separated_identifiers)}",
@@ -257,7 +219,8 @@ def separate(
             *lines,
         )
 
-    run_with_books(config, separate_person)
+    with _explain_search_errors():
+        run_with_books(config, separate_person)
 
 
 @people_app.command("repair")
@@ -308,22 +271,7 @@ def maintain(
     It compares the database with its keys, and runs a purge that is due. If `erase_expired` is set,
     it erases the people whose retention period has ended.
     """
-    from tallystick.services.books.app.nightly_job import run_nightly_job
-
-    async def run_job(books: Books, settings: "BooksConfig") -> RetentionResult:
-        now_ms = unix_ms()
-        run = RetentionRun(books, KINDS, has_needed_messages, settings.keep_years, now_ms, dry_run)
-        if dry_run:
-            return await run.run()
-        retention = run if settings.erase_expired else None
-        job = asyncio.create_task(run_nightly_job(books, KINDS, retention, now_ms))
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, job.cancel)
-        try:
-            return await job
-        except asyncio.CancelledError:
-            raise OperationalError("the job was stopped; the next run continues it") from None
-
-    result = run_with_books(config, run_job)
+    result = run_with_books(config, partial(run_maintenance, dry_run=dry_run))
     document: dict[str, object] = {
         "dry_run": dry_run,
         "erased": result.erased,
@@ -345,23 +293,19 @@ def purge(config: BooksConfigFile, as_json: Json = False) -> None:
     print_result(as_json, {"purged": True}, "The purge is complete. Take a new backup.")
 
 
-def _list_linked_identifiers(books: Books, identifier: str) -> list[str]:
-    _, identifiers = books.keys.get_ids_and_identifiers(books.keys.get_or_create_person(identifier))
-    return list(identifiers)
-
-
-async def _load_person(books: Books, text: str, choice: NameChoice, action: str) -> SubjectData:
-    """Log the access to a person's data, and return that data."""
-    person = await _find_person(books, text)
-    await log_access(books, action, books.keys.get_ids_and_identifiers(person)[0][0])
-    with _explain_name_choice():
-        return await load_subject_data(books, KINDS, person, choice)
-
-
 @contextmanager
-def _explain_name_choice() -> Iterator[None]:
+def _explain_search_errors() -> Iterator[None]:
     try:
         yield
+    except NoUniquePerson as error:
+        if error.matches:
+            message = ambiguous_person_message(error.matches, error.text)
+            raise CommandError("AMBIGUOUS", message) from None
+        raise CommandError(
+            "NOT_FOUND",
+            f"no person matches {error.text!r}; enter a full name, an IBAN, a ledger account or "
+            "BIC/number",
+        ) from None
     except NameChoiceRequired as error:
         remedy = "pass --name for each of these names that is this person's, or --all-names"
         raise CommandError("AMBIGUOUS", describe_names(error.names), remedy) from None
@@ -369,7 +313,7 @@ def _explain_name_choice() -> Iterator[None]:
 
 async def _set_legal_hold(books: Books, text: str, reason: str, as_json: bool) -> None:
     """Place a hold, or lift it if `reason` is empty. An account may have its own hold."""
-    person = await _find_person(books, text, as_account=True)
+    person = await find_person(books, KINDS, text, as_account=True)
     books.keys.set_legal_hold(person, reason, unix_ms())
     message = (
         f"this person may not be erased: {reason}" if reason else "the legal hold has been lifted"
@@ -436,29 +380,3 @@ def _print_erasure_result(file: Path, result: ErasureResult, as_json: bool) -> N
         "not covered by this erasure:",
         *(f"  {item}" for item in not_reached),
     )
-
-
-async def _find_person(books: Books, text: str, *, as_account: bool = False) -> PersonId:
-    """Return the one person who matches a search text, or raise `CommandError` if none or several
-    do.
-
-    People who were merged by mistake are first separated according to the payee directory.
-    With `as_account`, an account does not stand for its holder.
-    """
-    for person_id in books.keys.search_persons(text):
-        await separate_corrected_people(books, KINDS, person_id)
-    matches = books.keys.search_persons(text)
-    if not (as_account and len(matches) == 1):
-        matches = await books.database.read(find_people, books.keys, text)
-    if not matches:
-        raise CommandError(
-            "NOT_FOUND",
-            f"no person matches {text!r}; enter a full name, an IBAN, a ledger account or "
-            "BIC/number",
-        )
-    if len(matches) > 1:
-        identifiers_per_person = [
-            books.keys.get_ids_and_identifiers(person_id)[1] for person_id in matches
-        ]
-        raise CommandError("AMBIGUOUS", ambiguous_person_message(identifiers_per_person, text))
-    return matches[0]

@@ -4,16 +4,13 @@ of an erasure certificate, a document which states that a customer's personal da
 
 from hashlib import sha256
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
 from tallystick.cli.wallet_support.options import TIMEOUT_S, Json, Payer, Timeout
 from tallystick.cli.wallet_support.submission import send_and_report
-from tallystick.wallet.core.outcomes import Outcome
-
-if TYPE_CHECKING:
-    from tallystick.wallet.client import Wallet
+from tallystick.wallet.procedures.document_digests import record_digest
 
 
 def certify(
@@ -33,16 +30,4 @@ def certify(
     the certificate's hash.
     """
     digest = sha256(certificate.read_bytes()).digest()
-
-    async def record_digest(wallet: "Wallet") -> Outcome:
-        # Replacing the keys with themselves only serves to carry the digest.
-        account_state = await wallet.balance()
-        return await wallet.replace_keys(
-            account_state.keys,
-            account_state.threshold,
-            payload_root=digest,
-            id=digest.hex(),
-            timeout_s=timeout,
-        )
-
-    send_and_report(who, record_digest, json, digest.hex())
+    send_and_report(who, lambda wallet: record_digest(wallet, digest, timeout), json, digest.hex())

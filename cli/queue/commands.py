@@ -29,7 +29,7 @@ from tallystick.wallet.core.outcomes import Interim, Outcome, Reference
 from tallystick.wallet.core.payment_queue import PaymentQueue
 from tallystick.wallet.core.queue_builder import parse_priority
 from tallystick.wallet.core.tx_builder import Terms
-from tallystick.wallet.errors import OutcomeUnknown
+from tallystick.wallet.procedures.pending_payments import wait_for_outcome_or_state
 from tallystick.wallet.tabular.clock_times import parse_time_of_day, parse_zoned_time
 from tallystick.wallet.tabular.typed_times import DATE, parse_date, parse_duration
 
@@ -96,7 +96,7 @@ def pay(
         )
         outcome = await pay_with_reference(wallet, payment, sender.id)
         if wait and isinstance(outcome, Interim):
-            return await _wait_for_outcome_or_state(wallet, outcome.reference, sender.timeout_s)
+            return await wait_for_outcome_or_state(wallet, outcome.reference, sender.timeout_s)
         return outcome
 
     sender.send(queue_payment)
@@ -160,7 +160,7 @@ def wait_(
 
     async def wait_for_payment(wallet: Wallet) -> tuple[Outcome, Terms]:
         current_outcome = await wallet.fetch_outcome(_build_reference(wallet, payment, payer))
-        outcome = await _wait_for_outcome_or_state(wallet, current_outcome.reference, timeout)
+        outcome = await wait_for_outcome_or_state(wallet, current_outcome.reference, timeout)
         return outcome, wallet.terms
 
     needs_key = not (holder.account or payer)
@@ -233,16 +233,6 @@ def move_to_end(payment: PaymentArgument, payer: OtherPayer = "", *, sender: Sen
 def _build_reference(wallet: Wallet, payment: str, payer: str) -> Reference:
     account = parse_account_id(payer) if payer else wallet.account
     return Reference(account, parse_or_generate_id(payment), TxDigest(b""), BodyId(b""))
-
-
-async def _wait_for_outcome_or_state(
-    wallet: Wallet, payment: Reference, timeout_s: float | None
-) -> Outcome:
-    """Return a payment's final outcome, or its current state after the timeout."""
-    try:
-        return await wallet.wait_for_outcome(payment, timeout_s=timeout_s)
-    except OutcomeUnknown:
-        return await wallet.fetch_outcome(payment)
 
 
 def _parse_time_option(text: str, option: str, default_time: time) -> datetime | timedelta | None:

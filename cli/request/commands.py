@@ -22,13 +22,13 @@ from tallystick.cli.wallet_support.output import show_json, show_result
 from tallystick.cli.wallet_support.submission import send_and_report
 from tallystick.cli.wallet_support.text_arguments import read_text_or_file
 from tallystick.common.atomic_files import check_writable, write_output
-from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.payee_credential import PayeeCredential
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import BadFile, NotSent
+from tallystick.wallet.procedures.credential_signer import find_delegating_bank
 
 ANY_AMOUNT = "any"
 """The AMOUNT argument that lets the payer choose the amount."""
@@ -245,7 +245,7 @@ def badge(
 
     async def sign_credential(wallet: Wallet) -> PayeeCredential:
         existing_credential = None if add_to is None else read_text_or_file(add_to)
-        bank = await _find_delegating_bank(wallet)
+        bank = await find_delegating_bank(wallet)
         return wallet.sign_payee_credential(
             account_id,
             display_name,
@@ -288,31 +288,3 @@ def _save_request(text: str, out: Path | None, force: bool) -> None:
             hint="Use one of these file extensions.",
         )
     write_output(out, content, replace=force)
-
-
-async def _find_delegating_bank(wallet: Wallet) -> int | None:
-    """Return the bank whose credential signer the wallet is, or None if it signs as a root account.
-
-    Raises `NotSent` if payers would refuse its signature. A root account needs no connection.
-    """
-    banks = wallet.banks
-    account = wallet.own_account
-    key = b"" if wallet.signer is None else wallet.signer.key
-    if account is None or any(account == wallet.terms.root_account(bank.id) for bank in banks):
-        return None
-    if any(key in bank.keys for bank in banks):
-        return None
-    bank_id = (await wallet.balance()).participant
-    await wallet.badges.require_bank(bank_id)
-    if account == wallet.terms.root_account(ParticipantId(bank_id)):
-        return None
-    signer = (await wallet.badges.fetch_keys(bank_id)).credential_signer
-    if signer is None or key not in signer.keys:
-        raise NotSent(
-            RejectReason.NOT_PERMITTED,
-            "this key does not belong to the bank's credential signer, so payers would refuse the "
-            "credential",
-            hint="The bank's root account assigns the role `credential-signer` with `tallystick "
-            "change`.",
-        )
-    return bank_id

@@ -1,6 +1,5 @@
 """The `tallystick status` command, which shows every node's self-reported status in one table."""
 
-from collections.abc import Sequence
 from typing import Any
 
 import typer
@@ -16,6 +15,7 @@ from tallystick.cli.wallet_support.output import (
 )
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.display_text import escape_controls
+from tallystick.wallet.reads.network_health import can_settle, find_unlisted_validators
 from tallystick.wallet.reads.node_reader import NodeStatus
 from tallystick.wallet.transport.endpoints import NOT_ASKED
 
@@ -27,8 +27,8 @@ def status(reader: Reader, json: Json = False) -> None:
     """
     statuses = reader.run(Wallet.status, key=False)
     nodes = [_build_node_document(node) for node in statuses]
-    unlisted_validators = _find_unlisted_validators(statuses)
-    is_settling = _can_settle(statuses)
+    unlisted_validators = find_unlisted_validators(statuses)
+    is_settling = can_settle(statuses)
     if json:
         show_json({"nodes": nodes, "unlisted": unlisted_validators, "settles": is_settling})
     else:
@@ -44,33 +44,6 @@ _STALLED_MESSAGE = (
     "The network is not settling: no validator is ready. Run `tallystick why-stalled` to see what "
     "a validator is waiting for."
 )
-
-
-def _can_settle(nodes: Sequence[NodeStatus]) -> bool | None:
-    """Return whether the network can settle payments, which is assumed if any validator reports
-    that it is ready. Return None if no node responded.
-
-    Observers count only if no validator responded. A node is ready if its latest block is recent
-    and it is connected to a quorum.
-    """
-    statuses = [node.status for node in nodes if node.status is not None]
-    members = [report for report in statuses if report.role == "member"]
-    return any(report.ready for report in members or statuses) if statuses else None
-
-
-def _find_unlisted_validators(nodes: Sequence[NodeStatus]) -> list[dict[str, Any]]:
-    """Return the validators that network.json does not list, according to the node with the highest
-    block.
-    """
-    statuses = [node.status for node in nodes if node.status is not None]
-    newest = max(statuses, key=lambda report: report.height, default=None)
-    names = {node.name for node in nodes}
-    ids = {report.node for report in statuses}
-    return [
-        {"id": member.id, "name": member.name, "up": member.up}
-        for member in (() if newest is None else newest.members)
-        if member.id not in ids and member.name not in names
-    ]
 
 
 def _build_node_document(node: NodeStatus) -> dict[str, Any]:

@@ -23,10 +23,7 @@ from tallystick.cli.wallet_support.outcome_output import (
 from tallystick.cli.wallet_support.output import show_json, show_pairs, show_table
 from tallystick.cli.wallet_support.submission import Sending
 from tallystick.network.proofs.aml_findings import FIRST_CONTROL_RULE
-from tallystick.network.wire.ids import AccountId, BodyId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet._api.holds import parse_digest
-from tallystick.wallet.argument_checks import convert_refusals
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.account_limits import Limits, RuleUsage
 from tallystick.wallet.core.control_description import (
@@ -38,6 +35,7 @@ from tallystick.wallet.core.outcomes import Interim, Outcome, Reference
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotSent, OutcomeUnknown, WalletError
 from tallystick.wallet.history.held_payments import PayerActivity, PayerBaseline, WaitingPayment
+from tallystick.wallet.procedures.pending_payments import find_held_reference
 
 app = top_level_group("holds")
 
@@ -89,7 +87,7 @@ def release(payment: Digest, *, sender: Sending) -> None:
 
     async def release_payment(wallet: Wallet) -> Outcome:
         nonlocal release_message
-        reference = None if sender.json else await _find_held_reference(wallet, payment)
+        reference = None if sender.json else await find_held_reference(wallet, payment)
         outcome = await wallet.release(payment, id=sender.id, timeout_s=sender.timeout_s)
         if outcome and reference is not None:
             release_message = await _describe_release(wallet, reference)
@@ -168,21 +166,6 @@ def limits(*, holder: Holder, json: Json = False) -> None:
         show_table(RULE_COLUMNS, [_build_rule_cells(rule) for rule in account_limits.rules])
     block_time = format_timestamp(account_limits.time_ms)
     typer.echo(f"as of block {account_limits.height}, {block_time}; tier {account_limits.tier}")
-
-
-async def _find_held_reference(wallet: Wallet, digest: str) -> Reference | None:
-    """Look up a held payment's payer account and id in the books service, given its digest.
-
-    Return None if the lookup fails. The payment can still be released or denied in that case.
-    """
-    with convert_refusals():
-        payment_digest = parse_digest(digest)
-    with suppress(WalletError):
-        payment = (await wallet.books.get_held_payment(payment_digest)).payment
-        account = bytes.fromhex(payment.payer.account)
-        id_ = bytes.fromhex(payment.id)
-        return Reference(AccountId(account), PaymentId(id_), payment_digest, BodyId(b""))
-    return None
 
 
 async def _describe_release(wallet: Wallet, payment: Reference) -> str:

@@ -1,23 +1,13 @@
-"""Uploads payment references to the books service. The ledger stores only their hashes, so payment
-lists could not show them otherwise.
-"""
+"""Uploads the reference of a command's payment, also if the command only requests approval."""
 
-import asyncio
-from collections.abc import Awaitable, Iterable
-from contextlib import suppress
-from typing import Final
+from collections.abc import Awaitable
 
 from tallystick.cli.wallet_support.approval_option import ApprovalRequired
-from tallystick.network.card_numbers import find_texts_with_card_numbers
-from tallystick.network.proofs.payment_details import is_free_text_reference
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome
-from tallystick.wallet.errors import WalletError
 from tallystick.wallet.history.approvals import ApprovalPending
-
-UPLOAD_TIMEOUT_S: Final = 3.0
-"""Timeout for the upload. It is short because the payments do not depend on it."""
+from tallystick.wallet.procedures.reference_upload import upload_references
 
 
 async def pay_with_reference(wallet: Wallet, payment: Awaitable[Outcome], text: str) -> Outcome:
@@ -33,24 +23,3 @@ async def pay_with_reference(wallet: Wallet, payment: Awaitable[Outcome], text: 
         raise
     await upload_references(wallet, [(outcome.reference.account, outcome.reference.id, text)])
     return outcome
-
-
-async def upload_references(
-    wallet: Wallet, payments: Iterable[tuple[AccountId, PaymentId, str]]
-) -> None:
-    """Upload human-readable payment ids, such as invoice numbers, to the books service so that
-    payment lists can show them.
-
-    Do nothing if the network has no books service. Errors are ignored.
-    """
-    references = [
-        (account, id_, text) for account, id_, text in payments if is_free_text_reference(text)
-    ]
-    # An older release allowed card numbers, and one would make the books service reject the batch.
-    card_number_indexes = find_texts_with_card_numbers([text for _, _, text in references])
-    for index in reversed(card_number_indexes):
-        del references[index]
-    if references and wallet.books.known:
-        with suppress(WalletError, TimeoutError):
-            async with asyncio.timeout(UPLOAD_TIMEOUT_S):
-                await wallet.books.store_references(references)

@@ -299,3 +299,15 @@ def _describe_transaction(step: Step, wallet: Wallet) -> Iterator[str]:
         yield from describe_transaction_change(transaction, wallet.terms, wallet.network.genesis)
     if isinstance(transaction, OpenAccount | ReplaceKeys):
         yield from (f"  {key.hex()}" for key in transaction.keys)
+
+
+def merge_setup_files(files: Sequence[Path], out: Path, digester: Digester) -> None:
+    """Write the signatures of all these copies to `out`, or raise `BadFile` if they differ."""
+    path = files[0]
+    try:
+        setup = SetupApproval.read(path, digester)
+        for path in files:
+            setup.merge(SetupApproval.read(path, digester))
+        setup.write(out)
+    except NotSent as error:
+        raise BadFile(f"{path}: {error.message}", hint="Nothing was written.") from None

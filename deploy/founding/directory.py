@@ -1,7 +1,7 @@
 """The governor's side of the participant directory: drafts, checks and publishes the list."""
 
 import json
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -11,7 +11,7 @@ from tallystick.common.errors import OperationalError
 from tallystick.deploy.founding.exchange import publish_file
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import PaymentId
-from tallystick.network.wire.transactions import Change
+from tallystick.network.wire.transactions import Change, Transaction
 from tallystick.services.iso.directory import signed_file
 from tallystick.services.iso.directory.listing import (
     ROLE_TIMEOUT_S,
@@ -21,10 +21,15 @@ from tallystick.services.iso.directory.listing import (
 )
 from tallystick.services.iso.directory.signed_file import SignedDirectory, Warn
 from tallystick.services.iso.interbank.bank_file import BankFile
+from tallystick.wallet.argument_checks import parse_or_generate_id
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.approvals import build_signed_transaction
 from tallystick.wallet.core.change_file import FILE_BYTES_MAX, read_toml
+from tallystick.wallet.core.directory_change import get_published_digest
+from tallystick.wallet.core.outcomes import Outcome, Settled
 from tallystick.wallet.core.tx_builder import ChangeParts, build_change
 from tallystick.wallet.errors import BadFile
+from tallystick.wallet.governance.approval_files import read_approvals
 from tallystick.wallet.transport.network_file import read_size_limited_file
 from tallystick.wallet.verification.settlement_accounts import fetch_role_account
 
@@ -56,6 +61,37 @@ async def draft_entries(wallet: Wallet, exchange: Path, warn: Warn) -> list[List
         ListedBank(wallet.banks.name_of(bank), file.name, file.bic, file.gateway.url)
         for bank, file in sorted(files.items())
     ]
+
+
+async def publish_listing(
+    wallet: Wallet,
+    listing: Listing,
+    exchange: Path,
+    approval_file: Path | None,
+    *,
+    id_: str,
+    timeout_s: float | None,
+    confirm: Callable[[], None] | None,
+    warn: Warn,
+) -> Outcome:
+    """Record a list on the ledger, and write the directory file if that transaction settles.
+
+    Sends the transaction in `approval_file` if there is one. Otherwise signs after `confirm`.
+    """
+    bank_files = await collect_bank_files(wallet, listing, exchange, warn)
+    if approval_file is not None:
+        approved = _read_approved_publication(approval_file, listing, wallet)
+        outcome = await wallet.send(approved, timeout_s=timeout_s)
+    else:
+        if confirm is not None:
+            confirm()
+        wallet.prepares_approvals = False  # the last approver would not write the file
+        change = build_publication(wallet, listing, parse_or_generate_id(id_))
+        outcome = await wallet.send_once(change, timeout_s)
+    if isinstance(outcome, Settled):
+        published = SignedDirectory(listing, outcome.receipt, bank_files)
+        write_directory_file(wallet, published, exchange)
+    return outcome
 
 
 async def collect_bank_files(
@@ -113,3 +149,10 @@ async def _check_withdrawal_account(wallet: Wallet, bank: int, entry: ListedBank
             f"the withdrawal_account of {entry.member} is not proven to have its issuer role; "
             "correct it, or upgrade the validators"
         )
+
+
+def _read_approved_publication(path: Path, listing: Listing, wallet: Wallet) -> Transaction:
+    approval = read_approvals(path, wallet.digester)[0]
+    if get_published_digest(approval.transaction) != listing.digest:
+        raise BadFile(f"{path} does not approve this list", hint="Name a new approval file.")
+    return build_signed_transaction(approval)

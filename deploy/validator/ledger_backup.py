@@ -1,6 +1,7 @@
 """Backs up the ledger of a running or stopped node."""
 
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from tallystick.common.errors import OperationalError
@@ -9,8 +10,28 @@ from tallystick.node.config import NodeConfig
 from tallystick.node.maintenance.backup.manifest import Manifest
 from tallystick.node.maintenance.backup.writer import BackupWriter
 from tallystick.node.maintenance.backup_segments import BACKED_UP, WIRE_CHUNK_BYTES
-from tallystick.node.maintenance.ledger_source import open_node_ledger
+from tallystick.node.maintenance.ledger_source import load_keys, load_node_keys, open_node_ledger
 from tallystick.node.maintenance.node_client import NodeClient
+from tallystick.node.maintenance.verify.findings import Progress
+from tallystick.node.preflight import load_genesis
+from tallystick.node.storage.key_encryption_key import KeyEncryptionKey
+
+
+def back_up_node(
+    settings: NodeConfig,
+    destination: Path,
+    token: Path | None,
+    key_source: str | None,
+    progress: Progress,
+) -> tuple[Manifest, KeyEncryptionKey | None]:
+    """Write a backup, and return its manifest and key. The default key is the node's newest."""
+    keys = load_node_keys(settings) if key_source is None else load_keys([key_source])
+    encryption_key = keys[-1] if keys else None
+    open_writer = partial(
+        BackupWriter, destination, load_genesis(settings), progress, encryption_key
+    )
+    manifest = write_backup(settings, open_writer, token)
+    return manifest, encryption_key
 
 
 def write_backup(

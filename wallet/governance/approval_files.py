@@ -1,7 +1,8 @@
-"""Approval files that hold several protocol upgrades, so that each key holder signs only once.
+"""Reads, writes and merges approval files.
 
-Such a file is a JSON array of ordinary approvals (`wallet.core.approvals`). It may contain nothing
-but upgrades to consecutive levels, so that no other transaction can be signed unseen.
+A file holds one approval (`wallet.core.approvals`), or a JSON array of them, so that each key
+holder signs several protocol upgrades at once. An array may contain nothing but upgrades to
+consecutive levels, so that no other transaction can be signed unseen.
 """
 
 from collections.abc import Sequence
@@ -10,11 +11,13 @@ from typing import Final
 
 import msgspec
 
+from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.eip712 import Digester
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import RaiseLevel
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.approvals import Approval
-from tallystick.wallet.errors import BadFile
+from tallystick.wallet.errors import BadFile, NotSent
 from tallystick.wallet.tabular.text_encoding import to_utf8
 from tallystick.wallet.transport.network_file import read_size_limited_file
 
@@ -45,6 +48,21 @@ def read_approvals(file: Path, digester: Digester) -> list[Approval]:
         if _get_signing_state(approval) != _get_signing_state(first_approval):
             raise BadFile(f"{file}: the upgrades differ in their account, approvers or signers")
     return series
+
+
+def merge_approval_files(files: Sequence[Path], out: Path, digester: Digester) -> None:
+    """Write the signatures of all these copies to `out`, or raise `BadFile` if they differ."""
+    path = files[0]
+    try:
+        series = read_approvals(path, digester)
+        for path in files:
+            other = read_approvals(path, digester)
+            if len(other) != len(series):
+                raise NotSent(RejectReason.BAD_FIELD, "it has other transactions")
+            series = list(map(approvals.merge, series, other))
+        write_output(out, encode_approvals(series), private=True)
+    except NotSent as error:
+        raise BadFile(f"{path}: {error.message}", hint="Nothing was written.") from None
 
 
 def get_target_level(approval: Approval) -> int:

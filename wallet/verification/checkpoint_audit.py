@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from tallystick.network.proofs.checkpoints import (
+    CheckpointDocument,
     checkpoint_from_bytes,
     verify_checkpoint,
     verify_signed_note,
@@ -23,6 +24,41 @@ from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
+
+
+def verify_checkpoint_file(
+    content: bytes,
+    genesis: Genesis,
+    witness_keys: list[NoteKey],
+    read_document: Callable[[], bytes] | None,
+) -> tuple[list[Check], dict[str, int | bytes | None]]:
+    """Verify a JSON checkpoint or a signed note, and return the checks and what the file claims.
+
+    `read_document` returns a JSON checkpoint with the validator set changes that a note needs.
+    Raises `Refused` if a file is malformed.
+    """
+    is_json_document = content.lstrip().startswith(b"{")
+    if is_json_document:
+        if witness_keys:
+            raise Refused(
+                RejectReason.BAD_CERTIFICATE,
+                "a JSON checkpoint document has no cosignatures; to check witnesses, "
+                "verify the note (the checkpoint's signed text form) instead",
+            )
+        document = checkpoint_from_bytes(content)
+        result = verify_checkpoint(document, genesis)
+        checks = list(result.checks)
+        summary = _summarize_checkpoint(document)
+    else:
+        note = parse_note(content)
+        epochs = () if read_document is None else checkpoint_from_bytes(read_document()).epochs
+        checks = verify_checkpoint_signatures(note, genesis, witness_keys, epochs)
+        summary = {
+            "height": note.head.size - 1,
+            "link": None,
+            "history_root": note.head.root,
+        }
+    return checks, summary
 
 
 def verify_checkpoint_signatures(
@@ -85,3 +121,15 @@ def audit_history(
             message = f"the earlier history of {old_head.size} blocks is a prefix of this one"
             checks.append(Check("growth", True, message))
     return checks
+
+
+def _summarize_checkpoint(document: CheckpointDocument) -> dict[str, int | bytes | None]:
+    """Extract a checkpoint's height, block hash and history root (the Merkle root of the block
+    hashes) for display. This does not verify the checkpoint.
+    """
+    statement = document.checkpoint.statement
+    return {
+        "height": statement.height,
+        "link": statement.link,
+        "history_root": statement.history_root,
+    }

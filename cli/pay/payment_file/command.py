@@ -12,7 +12,6 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import replace
 
 import typer
 
@@ -41,7 +40,6 @@ from tallystick.cli.wallet_support.output import (
     exit_with_error,
     is_interactive,
 )
-from tallystick.cli.wallet_support.reference_upload import upload_references
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.wire.reason_codes import RejectReason
@@ -52,13 +50,11 @@ from tallystick.wallet.core.payment_file import FILE_BYTES_MAX, Line, PaymentFil
 from tallystick.wallet.errors import BadFile, WalletError
 from tallystick.wallet.payment_files.job import FileJob
 from tallystick.wallet.payment_files.journal import Journal
-from tallystick.wallet.payment_files.lines import (
-    PaymentResult,
-    get_remembered_outcome,
-    line_key,
-)
+from tallystick.wallet.payment_files.lines import PaymentResult, get_remembered_outcome
 from tallystick.wallet.payment_files.loader import PaymentFileLoader, add_line_errors
+from tallystick.wallet.payment_files.preview import check_for_preview, list_line_states
 from tallystick.wallet.payment_files.sender import RunProgress, submit_lines
+from tallystick.wallet.procedures.reference_upload import upload_references
 from tallystick.wallet.transport.network_file import read_size_limited_file
 
 RESUME_HINT = "Run the same command again to resume. Nothing is paid twice."
@@ -117,32 +113,11 @@ def preview_file(options: WalletOptions, job: FileJob, json: bool) -> None:
     payments = loader.load(content, find_payer_without_key(options, wallet))
     _print_remarks(payments)
     _exit_on_errors(job, payments, json)
-    try:
-        if job.pay_rejected:
-            payments = loader.prepare_retry(payments)
-        else:
-            payments = loader.check_against_network(payments)
-    except WalletError as error:
-        if job.pay_rejected:
-            raise
-        warning = (
-            "could not check whether any of these payments were made from another computer: "
-            f"{error.message}"
-        )
-        payments = replace(payments, remarks=(*payments.remarks, warning))
+    payments = check_for_preview(loader, payments)
     _exit_on_errors(job, payments, json)
     payments = add_line_errors(payments, loader.skipped_lines)
-    earlier_transactions = [loader.find_earlier_transaction(line) for line in payments.lines]
-    results = [loader.outcomes.get(line_key(line)) for line in payments.lines]
-    show_preview(
-        payments,
-        earlier_transactions,
-        loader.settled,
-        results,
-        wallet.terms,
-        json,
-        loader.directory,
-    )
+    states = list_line_states(loader, payments.lines)
+    show_preview(payments, states, wallet.terms, json, loader.directory)
 
 
 def _upload_rejected_references(

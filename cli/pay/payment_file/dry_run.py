@@ -3,39 +3,26 @@ anything, or unlocking a key.
 """
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
 import typer
 
 from tallystick.cli.pay.payment_file.payee_lookup import show_payees
-from tallystick.cli.pay.payment_file.results import (
-    SHOWN_MAX,
-    build_payment_row,
-)
+from tallystick.cli.pay.payment_file.results import SHOWN_MAX, build_payment_row
 from tallystick.cli.wallet_support.output import show_json, show_table
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.common.key_source import ExternalKey
 from tallystick.network.wire.ids import AccountId
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.display_text import escape_controls
-from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.core.payment_file import Line, PaymentFile
-from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import BadKeystore, WalletError
 from tallystick.wallet.keys import keystore
-from tallystick.wallet.payment_files.lines import PaymentResult, get_remembered_outcome
 from tallystick.wallet.payment_files.payee_directory import Directory
-
-NEW = "new"
-PAID = "already paid"
-SENT = "sent before"
-REJECTED = "rejected before"
-"""States of a line in a dry run. The next real run looks up lines that were sent but are not known
-to be paid, so they are never paid twice.
-"""
+from tallystick.wallet.payment_files.preview import NEW, PAID, REJECTED, SENT
 
 
 def find_payer_without_key(options: WalletOptions, wallet: Wallet) -> AccountId | None:
@@ -71,9 +58,7 @@ def find_payer_without_key(options: WalletOptions, wallet: Wallet) -> AccountId 
 
 def show_preview(
     payments: PaymentFile,
-    earlier_transactions: Sequence[Signed | None],
-    settled_heights: Mapping[bytes, int],
-    results: Sequence[PaymentResult | None],
+    states: Sequence[dict[str, Any]],
     terms: Terms,
     json: bool,
     directory: Directory,
@@ -81,12 +66,10 @@ def show_preview(
     """Print every payment with its state, and the totals that a real run would pay.
 
     Args:
-        earlier_transactions: For each line, the transaction signed by an earlier run, if any.
-        settled_heights: Known settlement heights, by digest.
-        results: For each line, the outcome reported by the network, if any.
+        states: The result of `list_line_states`.
         directory: The payees resolved through the bank's directory.
     """
-    rows = _build_preview_rows(payments, earlier_transactions, settled_heights, results, terms)
+    rows = _build_preview_rows(payments, states, terms)
     new_lines = [
         line for line, row in zip(payments.lines, rows, strict=True) if row["state"] == NEW
     ]
@@ -145,24 +128,15 @@ def show_preview(
 
 def _build_preview_rows(
     payments: PaymentFile,
-    earlier_transactions: Sequence[Signed | None],
-    settled_heights: Mapping[bytes, int],
-    results: Sequence[PaymentResult | None],
+    states: Sequence[dict[str, Any]],
     terms: Terms,
 ) -> list[dict[str, Any]]:
-    """Build a row for each line, with its state from the network or else from the journal."""
     rows = []
-    for line, transaction, result in zip(
-        payments.lines, earlier_transactions, results, strict=True
-    ):
+    for line, state in zip(payments.lines, states, strict=True):
         row = build_payment_row(line, terms)
         if line.payee:  # given by name or bank details
             row["payee_name"] = line.payee
-        if result is None:
-            row |= _state_from_journal(transaction, settled_heights)
-        else:
-            row |= _state_from_result(result)
-        rows.append(row)
+        rows.append(row | state)
     return rows
 
 
@@ -182,21 +156,6 @@ def _show_rows(rows: Sequence[dict[str, Any]], columns: Sequence[str]) -> None:
     if len(rows) > SHOWN_MAX:
         typer.echo(f"… and {len(rows) - SHOWN_MAX} more; --json lists all")
     typer.echo()
-
-
-def _state_from_journal(signed: Signed | None, settled: Mapping[bytes, int]) -> dict[str, Any]:
-    if signed is None:
-        return {"state": NEW}
-    height = settled.get(signed.reference.digest)
-    return {"state": SENT} if height is None else {"state": PAID, "height": height}
-
-
-def _state_from_result(result: PaymentResult) -> dict[str, Any]:
-    if isinstance(result, Settled):
-        return {"state": PAID, "height": result.height}
-    if use := get_remembered_outcome(result):
-        return {"state": PAID, "height": use.height} if use.is_settled else {"state": REJECTED}
-    return {"state": SENT if isinstance(result, WalletError) else REJECTED}
 
 
 def _format_state(row: dict[str, Any]) -> str:

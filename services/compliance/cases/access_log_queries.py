@@ -7,16 +7,20 @@ from typing import Any, Final
 
 from sqlalchemy import Connection, Row, func, select, tuple_
 
+from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.compliance.cases.queries import find_pseudonyms, select_events
 from tallystick.services.compliance.cases.store import decrypt_event_texts, event_digest
 from tallystick.services.database.queries.filters import check_page_size
+from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.store.access_log import (
     FIRST_HASH,
+    OPERATOR_AUTHOR,
     Access,
     AccessAction,
+    append_access_log_entry,
     entry_hash,
 )
 from tallystick.services.database.store.fraud_dispositions import viewer_institution
@@ -88,6 +92,16 @@ def require_log_institution(viewer: Viewer, *, compliance: bool) -> int:
             "The access log requires the scope compliance, together with read:own or read:all.",
         )
     return institution
+
+
+async def view_log_as_operator(
+    books: Books, institution: int, query: AccessQuery
+) -> PageOfAccessLog:
+    """Return one page of an institution's log, and record there that the operator viewed it."""
+    page = await books.database.read(list_access_entries, books.keys, institution, query)
+    view_record = Access(institution, unix_ms(), OPERATOR_AUTHOR, "view", "access log")
+    await books.database.write_durably(append_access_log_entry, view_record)
+    return page
 
 
 def list_access_entries(

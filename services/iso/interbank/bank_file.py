@@ -30,6 +30,7 @@ from tallystick.services.iso.interbank.gateway_descriptor import (
     verify_descriptor,
 )
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.errors import BadFile
 from tallystick.wallet.tabular.text_encoding import to_utf8
 from tallystick.wallet.transport.network_file import read_size_limited_file
 from tallystick.wallet.verification.settlement_accounts import fetch_settlement_account
@@ -137,3 +138,18 @@ async def verify_with_ledger(file: BankFile, wallet: Wallet) -> None:
     account = await fetch_settlement_account(wallet.endpoints, wallet.checker, bank, timeout_s)
     if account not in (None, file.settlement_account):
         raise Refused(RejectReason.BAD_FIELD, f"bank {bank} now has another settlement account")
+
+
+async def read_settlement_account(wallet: Wallet, path: str) -> str:
+    """Verify a bank's file and its name, and return its settlement account, or raise `BadFile`."""
+    try:
+        file = read_bank_file(Path(path))
+        await verify_with_ledger(file, wallet)
+    except Refused as error:
+        raise BadFile(f"{path}: {error.detail}", hint="Ask that bank for its file.") from None
+    # Any member can save its own valid file under another bank's name.
+    owner = wallet.banks.name_of(file.gateway.bank)
+    if Path(path).name.casefold() != f"{owner}.bank.json".casefold():
+        hint = f"If you mean to pay {owner}, name the file {owner}.bank.json."
+        raise BadFile(f"{path} is the file of {owner}", hint=hint)
+    return file.settlement_account.hex()

@@ -23,7 +23,7 @@ from tests.unit.wallet.networks import small_network
 
 LONG_TIMEOUT_SCRIPT = """
 from runpy import run_module
-from tallystick.cli.wallet_support import reference_upload
+from tallystick.wallet.procedures import reference_upload
 from tallystick.wallet.transport.endpoints import PATIENCE
 reference_upload.UPLOAD_TIMEOUT_S = 120.0
 for limit in ("connect_s", "answer_s"):
