@@ -53,7 +53,7 @@ def key_fields(key: int) -> dict[str, Any]:
 
 
 def start_bank_scenario() -> BankScenario:
-    """Return a network at level 7 in which Alder and Birch have funded customers."""
+    """Return a network in which Alder and Birch have funded customers."""
     scenario = BankScenario()
     fake_ledger = scenario.fake_ledger
     fake_ledger.upgrade_to()

@@ -1,13 +1,17 @@
-"""A test network at protocol level 6, in which every outcome of a queued payment occurs.
+"""A test network in which every outcome of a queued payment occurs.
 
 USD has a calendar, and EUR has none. Monday has a netting pass, a revoked and an expired payment,
 and an extended close that rejects a leftover. Tuesday is a holiday. Wednesday is in gridlock.
+
+Monday runs at protocol level 6, the last at which banks can still transfer after the cut-off. The
+network upgrades to the newest level on Tuesday.
 """
 
 from dataclasses import dataclass, field
 from functools import cache
 from typing import Any, Final
 
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.business_calendar import (
     CALENDAR_RECORD,
     NO_CALENDAR,
@@ -51,13 +55,14 @@ class QueueScenario(SettlementScenario):
 
     payments: dict[str, bytes] = field(default_factory=dict)
     """The signed bytes of each named payment."""
+    level: int = NEWEST
+    """The protocol level at the start."""
 
     def __post_init__(self) -> None:
         self.central, self.alder, self.birch, self.cedar = (
             self.fake_ledger.get_root_holder(bank) for bank in (CENTRAL, ALDER, BIRCH, CEDAR)
         )
-        for level in range(2, 7):
-            self.fake_ledger.raise_level(level)
+        self.fake_ledger.upgrade_to(self.level)
 
     def wait(self, day: int, hour: float) -> None:
         """Make the next block have this time."""
@@ -109,14 +114,17 @@ def shared_queue_scenario() -> QueueScenario:
     return build_queue_scenario()
 
 
-def build_queue_scenario() -> QueueScenario:
-    scenario = QueueScenario()
+def build_queue_scenario(final_level: int = NEWEST) -> QueueScenario:
+    scenario = QueueScenario(level=6)
     network, banks = scenario.fake_ledger, (scenario.alder, scenario.birch, scenario.cedar)
     scenario.seal("calendar", scenario.make_set_calendar(*map(make_business_day, (5, 7, 8))))
     network.seal(
         *(network.make_issue(bank, 10 * MILLION, code) for bank in banks for code in ("USD", "EUR"))
     )
     _run_monday(scenario)
+    scenario.wait(6, 12)
+    network.seal()
+    network.upgrade_to(final_level)
     _run_wednesday(scenario)
     return scenario
 
@@ -196,8 +204,6 @@ def _run_wednesday(scenario: QueueScenario) -> None:
         scenario.birch,
         scenario.cedar,
     )
-    scenario.wait(6, 12)
-    network.seal()
     for hour, payer, payee, millions in (
         (8, cedar, alder, 6),
         (9.5, alder, birch, 9),

@@ -4,6 +4,7 @@ from functools import cache
 from random import Random
 from typing import Final
 
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile, ShardEntry
@@ -17,8 +18,13 @@ SHARD_BANKS: Final = {"west": (ALDER,), "east": (BIRCH,), "north": (CENTRAL, CED
 
 @cache
 def shared_mixed_scenario() -> QueueScenario:
+    """Return the shared network. Callers must not add blocks to it."""
+    return build_mixed_scenario(level=6)
+
+
+def build_mixed_scenario(level: int = NEWEST) -> QueueScenario:
     """Return a network with queues, instructions, deals, controls and random plain payments."""
-    scenario = build_queue_scenario()
+    scenario = build_queue_scenario(level)
     settlement.SettlementScenario.__post_init__(scenario)
     network, rng = scenario.fake_ledger, Random(4)
     funded = scenario.alice, scenario.second, scenario.carol, scenario.central

@@ -1,4 +1,4 @@
-"""A level 6 test ledger whose banks pay each other from their root accounts."""
+"""A test ledger whose banks pay each other from their root accounts."""
 
 from collections.abc import Sequence
 from datetime import UTC, datetime
@@ -7,6 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from tallystick.contracts import execute_block
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.contracts.queue_book import PassReport
 from tallystick.network.proofs.business_calendar import (
     CALENDAR_RECORD,
@@ -63,7 +64,7 @@ class _Ledger(FakeLedger):
 class BanksLedger:
     """Banks are numbered from 0, and bank n signs with the key named `bank n`."""
 
-    def __init__(self, opening: Sequence[int], level: int = 6, **parameters: int) -> None:
+    def __init__(self, opening: Sequence[int], level: int = NEWEST, **parameters: int) -> None:
         participant_names = ["cb", *(f"bank {index}" for index in range(len(opening)))]
         genesis = replace(
             make_genesis(parameters=replace(PARAMETERS, **parameters)),

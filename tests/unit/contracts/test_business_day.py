@@ -101,7 +101,8 @@ def build_extension(
 
 
 def test_extending_business_day_with_two_keys_delays_next_opening() -> None:
-    banks, close_ms = BanksLedger([]), SECOND.open_ms + HOUR_MS
+    banks = BanksLedger([], level=6)  # later levels do not trust new keys at once
+    close_ms = SECOND.open_ms + HOUR_MS
     keys = tuple(sorted(map(fake_public_key, "xy")))
     rekey = banks.ledger.says(
         ReplaceKeys, banks.central, "cb", holder=banks.central, keys=keys, threshold=2

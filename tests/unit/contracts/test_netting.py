@@ -1,4 +1,7 @@
-"""Tests the value that netting settles, and that no queue makes it exceed its budget."""
+"""Tests the value that netting settles, and that no queue makes it exceed its budget.
+
+Most tests are about the algorithm of level 6. `test_group_netting.py` tests its successor.
+"""
 
 import json
 from collections.abc import Collection, Sequence
@@ -136,7 +139,7 @@ def test_illiquid_banks_settle_most_of_2000_payments(number: int, at_once: bool)
     for _ in range(40):
         generate_case(rng, 5, 20)
     opening, amounts = [generate_case(rng, 20, 2_000) for _ in range(3)][number]
-    banks, settled = BanksLedger(opening), set[bytes]()
+    banks, settled = BanksLedger(opening, level=6), set[bytes]()
     earliest_ms = at_once * (banks.ledger.time_ms + 4_000)
     payments = [
         banks.pays(debtor, creditor, amount, earliest_ms=earliest_ms)
@@ -152,7 +155,7 @@ def test_illiquid_banks_settle_most_of_2000_payments(number: int, at_once: bool)
 
 @pytest.mark.parametrize("priority", [0, 2])
 def test_full_queue_does_not_block_other_banks(priority: int) -> None:
-    banks = BanksLedger([0, 0, 0, 0], block_work_max=10)
+    banks = BanksLedger([0, 0, 0, 0], level=6, block_work_max=10)
     banks.execute(
         *(banks.pays(0, 1 + index % 3, 1 + index, priority=priority) for index in range(1_000))
     )
@@ -163,7 +166,7 @@ def test_full_queue_does_not_block_other_banks(priority: int) -> None:
 
 def test_netting_passes_rotate_through_all_banks_and_payments() -> None:
     """No pass can read all queues, and only the last payment of the last one can settle."""
-    banks = BanksLedger([0] * 8, block_work_max=4_000)
+    banks = BanksLedger([0] * 8, level=6, block_work_max=4_000)
     payments = [banks.pays(bank, 0, 10**6) for bank in range(1, 8) for _ in range(300)]
     banks.execute(*payments, small := banks.pays(7, 0, 5))
     settled, steps = banks.execute_for_settled_ids(banks.build_funding(7, 5)), []
@@ -176,7 +179,7 @@ def test_netting_passes_rotate_through_all_banks_and_payments() -> None:
 
 
 def test_delay_between_netting_passes_is_proportional_to_cost() -> None:
-    banks = BanksLedger([0, 0])
+    banks = BanksLedger([0, 0], level=6)
     banks.execute(*(banks.pays(0, 1, 1) for _ in range(1_000)))
     assert not banks.execute_for_settled_ids(banks.build_funding(0, 1), after_ms=999)
     assert len(banks.execute_for_settled_ids(after_ms=1)) == 1
@@ -186,7 +189,7 @@ def test_delay_between_netting_passes_is_proportional_to_cost() -> None:
 
 
 def test_end_of_block_outcomes_share_one_budget() -> None:
-    banks = BanksLedger([0, 0], block_transactions_max=8)
+    banks = BanksLedger([0, 0], level=6, block_transactions_max=8)
     payments = [banks.pays(0, 1, 1) for _ in range(20)]
     for offset in range(0, 20, 5):
         banks.execute(*payments[offset : offset + 5])
@@ -201,7 +204,7 @@ def test_end_of_block_outcomes_share_one_budget() -> None:
 
 
 def test_one_asset_is_netted_per_block_only_after_change() -> None:
-    banks = BanksLedger([0, 0])
+    banks = BanksLedger([0, 0], level=6)
     rings = [
         banks.pays(debtor, 1 - debtor, 9, asset) for asset in ("EUR", "USD") for debtor in (0, 1)
     ]
@@ -214,7 +217,7 @@ def test_one_asset_is_netted_per_block_only_after_change() -> None:
 
 
 def test_debtors_take_turns_when_candidates_are_limited() -> None:
-    banks = BanksLedger([0] * 6, block_transactions_max=2)
+    banks = BanksLedger([0] * 6, level=6, block_transactions_max=2)
     for bank in range(1, 6):
         banks.execute(banks.pays(bank, 0, 9), banks.pays(bank, 0, 9))
     banks.execute(unfunded := banks.pays(0, 1, 5))

@@ -37,7 +37,7 @@ class QueuedPayment:
 class QueueMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
-        self.banks, self.balances = BanksLedger(OPENING), list(OPENING)
+        self.banks, self.balances = BanksLedger(OPENING, level=6), list(OPENING)
         self.queued: list[QueuedPayment] = []
         """All banks' payments in one list, whose order is that of each bank's queue."""
 

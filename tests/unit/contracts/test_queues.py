@@ -28,7 +28,7 @@ BOTH_LEVELS = pytest.mark.parametrize("level", [6, 7])
 
 
 def test_queue_limit_is_per_asset_and_exempts_funded_payments() -> None:
-    banks = BanksLedger([1, 0])
+    banks = BanksLedger([1, 0], level=6)  # later levels fit fewer payments in a block
     payments = [banks.pays(0, 1, 2) for _ in range(1_001)]
     extra = banks.pays(0, 1, 2, "EUR"), banks.pays(0, 1, 1), banks.build_cancellation(payments[0])
     reasons = [
@@ -58,7 +58,7 @@ def test_queued_payments_do_not_use_pending_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(bounds, "WAITING_MAX", 2)
-    banks = BanksLedger([9, 0])
+    banks = BanksLedger([9, 0], level=6)
     own_root, other_root = banks.roots
     legs, duration_ms = (
         (Leg(own_root, other_root, "USD", 1), Leg(other_root, own_root, "EUR", 50)),

@@ -1,5 +1,6 @@
 """A wallet that executes its transactions on an in-memory ledger."""
 
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import BlockProof
 from tallystick.network.proofs.state_proof import StateProof
@@ -18,7 +19,7 @@ from tests.vectors.levels.history_builder import HistoryBuilder
 class InMemoryWallet(Wallet):
     """A governor's wallet that reads from an in-memory ledger and submits to its next block."""
 
-    def __init__(self, level: int = 2) -> None:
+    def __init__(self, level: int = NEWEST) -> None:
         self.play, self._level = HistoryBuilder(level), level
         dummy_endpoint = EndpointEntry("nowhere", "https://127.0.0.1:1", "00" * 32)
         network = NetworkFile("town", self.play.ledger.genesis, (dummy_endpoint,))

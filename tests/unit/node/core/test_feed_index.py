@@ -15,7 +15,7 @@ from tallystick.node.core.sync import feed_builder, feed_index
 from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tests.books.feeds import FeedNetwork, build_page, iter_pages
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL
-from tests.books.shards import shared_mixed_scenario
+from tests.books.shards import build_mixed_scenario
 from tests.unit.services.books.reported_payments import ledger_with_reports
 
 
@@ -33,7 +33,7 @@ def test_recent_blocks_give_same_feed_as_stored_blocks(monkeypatch):
         return layer
 
     monkeypatch.setattr(Ledger, "apply", apply_and_serve)
-    ledger = shared_mixed_scenario.__wrapped__().fake_ledger.ledger
+    ledger = build_mixed_scenario().fake_ledger.ledger
     for bank in (ALDER, BIRCH, CEDAR, CENTRAL):
         stored_blocks = [block for page in iter_pages(ledger, bank) for block in page.blocks]
         assert [page.blocks[0] for page in recent_pages if page.bank == bank] == stored_blocks

@@ -31,9 +31,8 @@ from tests.unit.services.books.web.fake_bank import LossyNodes
 
 
 def build_ledger() -> QueueScenario:
-    """Return a level 7 ledger on Monday morning, on which Alder has 10 million USD."""
+    """Return a ledger on Monday morning, on which Alder has 10 million USD."""
     ledger = QueueScenario()
-    ledger.fake_ledger.raise_level(7)
     ledger.seal("calendar", ledger.make_set_calendar(*map(make_business_day, (5, 7))))
     ledger.fake_ledger.seal(ledger.fake_ledger.make_issue(ledger.alder, 10 * MILLION))
     return ledger

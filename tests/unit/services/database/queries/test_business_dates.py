@@ -161,13 +161,12 @@ async def test_ended_business_date_never_changes(database, zone):
 
 
 def make_long_close_network() -> QueueScenario:
-    """Return a level 7 network whose last netting on Monday takes two blocks.
+    """Return a network whose last netting on Monday takes two blocks.
 
     Tuesday opens at Monday's close. One payment was queued before the calendar, and stays.
     """
     network = QueueScenario()
     ledger, alder, birch, cedar = network.fake_ledger, network.alder, network.birch, network.cedar
-    ledger.raise_level(7)
     network.seal("earlier", network.make_queued_payment("earlier", cedar, alder, 900))
     network.seal(
         "set",

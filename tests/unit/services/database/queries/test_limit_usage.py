@@ -57,7 +57,6 @@ async def test_unpaid_reservations_are_released_if_they_began_from_level_7(datab
 async def test_revoked_and_expired_queued_payments_are_released(database, shard):
     scenario = QueueScenario()
     network, alder, birch = scenario.fake_ledger, scenario.alder, scenario.birch
-    network.upgrade_to()
     deadline = {"settle_by_ms": january_time_ms(7, 10)}
     scenario.seal("old", scenario.make_queued_payment("old", alder, birch, 16, **deadline))
     scenario.wait(7, 9)
