@@ -76,6 +76,14 @@ whose folder it starts in or names, and the other parties' folders look empty to
 WALLET_TIMEOUT = "TALLYSTICK_TEST_WALLET_TIMEOUT_S"
 """An environment variable that replaces these defaults in commands. Servers keep the real ones."""
 WALLET_TIMEOUT_FIELDS = ("connect_s", "answer_s")
+WALLET_TIMEOUT_CONSTANTS = {
+    "tallystick.cli.wallet_support.reference_upload": "UPLOAD_TIMEOUT_S",
+    "tallystick.wallet._api.approvals": "LOOKUP_TIMEOUT_S",
+    "tallystick.wallet.history.books_http": "REQUEST_TIMEOUT_S",
+    "tallystick.wallet.submission.idempotency": "HEIGHT_WAIT_S",
+    "tallystick.wallet.submission.used_ids": "HEIGHT_WAIT_S",
+}
+"""Further short timeouts, by module. None of them delays a call to a server that is down."""
 CLOCK_FILE = "TALLYSTICK_TEST_CLOCK_FILE"
 """An environment variable that names the file of a `VirtualClock`."""
 REQUEST_BYTES_MAX = 1 << 16
@@ -372,6 +380,15 @@ def replace_environment(environment: dict[str, str]) -> None:
         connector._SSL_CONTEXT_VERIFIED = connector._make_ssl_context(True)
 
 
+def set_wallet_timeouts(timeout_s: float) -> None:
+    defaults = import_module("tallystick.wallet.transport.endpoints").PATIENCE
+    for name in WALLET_TIMEOUT_FIELDS:
+        object.__setattr__(defaults, name, timeout_s)
+    for module, name in WALLET_TIMEOUT_CONSTANTS.items():
+        if module in sys.modules:  # the server has imported those that the command uses
+            setattr(sys.modules[module], name, timeout_s)
+
+
 def run_request(request: bytes, fds: list[int]) -> None:
     """Become the requested process, report its id, and run its module."""
     (module, *arguments), cwd, environment, new_session, parent_pid = json.loads(request)
@@ -396,9 +413,7 @@ def run_request(request: bytes, fds: list[int]) -> None:
         run_request(*serve(requests))
         return
     if WALLET_TIMEOUT in os.environ and not {"run", "follow"} & {*arguments[:2]}:
-        defaults = import_module("tallystick.wallet.transport.endpoints").PATIENCE
-        for name in WALLET_TIMEOUT_FIELDS:
-            object.__setattr__(defaults, name, float(os.environ[WALLET_TIMEOUT]))
+        set_wallet_timeouts(float(os.environ[WALLET_TIMEOUT]))
     sys.argv[1:] = arguments
     runpy.run_module(module, run_name="__main__", alter_sys=True)
 

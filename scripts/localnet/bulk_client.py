@@ -19,6 +19,7 @@ import msgspec
 
 from localnet.errors import ScriptError
 from localnet.network import LocalNetwork
+from localnet.waiting import TIMEOUT_S
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.receipts import BUNDLE, Outcome
 from tallystick.network.wire.digest import ZERO
@@ -33,6 +34,7 @@ from tallystick.network.wire.genesis import (
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Issue, OpenAccount, Payment, Transaction, Transfer
 from tallystick.network.wire.transactions.codec import encode
+from tallystick.server.bounds import TIMEOUT_MS_MAX
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.approvals import sign_transaction
 from tallystick.wallet.keys.signers import LocalSigner
@@ -74,7 +76,7 @@ class NodeClient:
         self._session = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=connections),
             headers={"Authorization": f"Bearer {token}", "Content-Type": "application/msgpack"},
-            timeout=aiohttp.ClientTimeout(total=70),
+            timeout=aiohttp.ClientTimeout(total=TIMEOUT_S),
             trust_env=False,
         )
 
@@ -261,7 +263,7 @@ def decode_outcomes(reply: Reply) -> dict[bytes, Outcome]:
 
 
 async def submit_until_final(
-    client: NodeClient, raw_bodies: Sequence[bytes], timeout_ms: int = 30_000
+    client: NodeClient, raw_bodies: Sequence[bytes], timeout_ms: int = TIMEOUT_MS_MAX
 ) -> list[Outcome]:
     """Submit transactions in batches and return their outcomes in order. Raise `ScriptError` if any
     is not accepted or does not become final.

@@ -16,6 +16,7 @@ from localnet.network import (
     get_first_port,
     tallystick_command,
 )
+from localnet.waiting import TIMEOUT_S
 from tallystick.deploy.sandbox.founding import format_toml
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.ids import AccountId, ParticipantId
@@ -181,7 +182,8 @@ class LocalGateway:
     def call(self, method: str, path: str, body: bytes | None = None) -> tuple[int, bytes]:
         """Send one HTTP request with the bank's token, and return the status and body."""
         context = pinned_tls_context(self.certificate)
-        client = HttpsClient("127.0.0.1", self.port, context, 30, self.network.token(self.bank))
+        token = self.network.token(self.bank)
+        client = HttpsClient("127.0.0.1", self.port, context, TIMEOUT_S, token)
         return client.request(method, path, body)
 
 

@@ -404,7 +404,7 @@ class LocalNetwork:
         """Wait until `/readyz` succeeds. Raise `ScriptError` with the tail of the log if the
         process exits or times out.
         """
-        self.running[name].wait_ready(lambda: self.get(name, "/readyz", 3.0), timeout_s)
+        self.running[name].wait_ready(lambda: self.get(name, "/readyz", timeout_s), timeout_s)
 
     def find_leader(self) -> str:
         """Return the name of the current leader, according to most running validators."""

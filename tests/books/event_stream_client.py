@@ -5,6 +5,7 @@ import json
 from dataclasses import dataclass, field
 from typing import Any, Self
 
+from localnet.waiting import TIMEOUT_S
 from tests.security.raw_client import RawHttpsClient
 
 
@@ -30,7 +31,7 @@ class EventStreamClient:
         path: str,
         token: str,
         last_event_id: str = "",
-        timeout_s: float = 20.0,
+        timeout_s: float = TIMEOUT_S,
     ) -> None:
         self._connection = http.client.HTTPSConnection(
             edge.host, edge.port, timeout=timeout_s, context=edge.create_ssl_context()

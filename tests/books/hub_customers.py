@@ -10,6 +10,7 @@ from pathlib import Path
 from msgspec import structs
 from sqlalchemy import insert, update
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.contracts.aml.measures.assessments import MONITORING
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.iso20022.values import Agent
@@ -184,7 +185,8 @@ class HubBank:
             for payment in payments
         ]
         now_ms = self.ledger.now_ms
-        self.ledger.seal(*await self.handler.score_payments(raws, now_ms, assess=True, budget_s=60))
+        scoring = self.handler.score_payments(raws, now_ms, assess=True, budget_s=TIMEOUT_S)
+        self.ledger.seal(*await scoring)
         outcomes = self.ledger.seal(*raws)
         await self.catch_up()
         return [Status(outcome.status) for outcome in outcomes]

@@ -64,7 +64,7 @@ class Site:
 
     def _make_edge(self, name: str) -> RawHttpsClient:
         url, certificate = self.files.get_endpoint(name)
-        return RawHttpsClient("127.0.0.1", urlsplit(url).port, certificate.read_text(), TIMEOUT_S)
+        return RawHttpsClient("127.0.0.1", urlsplit(url).port, certificate.read_text())
 
     @cached_property
     def signer(self) -> LocalSigner:

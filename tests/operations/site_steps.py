@@ -32,7 +32,8 @@ class LateBank(ProductionBank):
 def fetch_status_code(url: str, certificate: Path, path: str, token: str = "") -> int:
     """Return a server's HTTP status, or 0 if it does not present this certificate."""
     address = urlsplit(url)
-    client = HttpsClient(address.hostname, address.port, pinned_tls_context(certificate), 30, token)
+    context = pinned_tls_context(certificate)
+    client = HttpsClient(address.hostname, address.port, context, TIMEOUT_S, token)
     with suppress(OSError):
         return client.request("GET", path)[0]
     return 0

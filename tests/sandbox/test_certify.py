@@ -247,7 +247,7 @@ def test_example_hub_books_once_despite_crashes(sandbox):
 
     call_hub(hub, "pay", Decimal(7), CREDITOR)
     crash(SEND, f"{SEND}; {kill}")
-    sandbox.other.connect_hub().wait_for_status(build_payment(CREDITOR, DEBTOR, "30.00"))
+    sandbox.other.connect_hub().wait_for_status(build_payment(CREDITOR, DEBTOR, "30.00"), TIMEOUT_S)
     crash(credit, f"{credit}; {kill}")
     assert call_hub(hub, "read_balance") == opening - 7
     crash(acknowledge, kill)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from localnet.waiting import wait_until
+from localnet.waiting import TIMEOUT_S, wait_until
 from reference.formatting import WIDTH, wrap
 from tallystick import hub
 from tallystick.deploy.sandbox.certify.scenarios import INSTANT_ATTEMPTS
@@ -43,7 +43,7 @@ class Recorder:
     def exchange(self, title, request):
         self.begin(title)
         self.show(f"The hub sends a {request.type}", request)
-        self.show("The final response", self.client.wait_for_status(request))
+        self.show("The final response", self.client.wait_for_status(request, TIMEOUT_S))
         return request
 
     def ask(self, title, request):
@@ -97,7 +97,8 @@ def record_outgoing_flows(flows):
 
 def record_incoming_flows(flows):
     flows.begin("Receive a payment")
-    flows.other.wait_for_status(sent := build_sample("pacs.008", CREDITOR, DEBTOR))
+    sent = build_sample("pacs.008", CREDITOR, DEBTOR)
+    flows.other.wait_for_status(sent, TIMEOUT_S)
     payment = flows.fetch(sent, "received", "pacs.008")
     flows.begin("Decline a recall")
     flows.other.send(recall := hub.build_recall(sent))
@@ -106,7 +107,7 @@ def record_incoming_flows(flows):
         flows.client.send(flows.show("The hub sends a camt.029, which gets no response", refusal))
         == []
     )
-    assert flows.other.wait_for_status(recall).status == "RJCR"
+    assert flows.other.wait_for_status(recall, TIMEOUT_S).status == "RJCR"
     flows.exchange("Return a payment", hub.build_return(payment, "AC04"))
     reports = flows.ask("Request a report", build_sample("camt.060"))
     entry = next(part for report in reports for part in report.split() if part.uetr == sent.uetr)

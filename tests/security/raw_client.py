@@ -15,6 +15,11 @@ from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Any
 
+from localnet.waiting import TIMEOUT_S
+
+RAW_TIMEOUT_S = 20.0
+"""Below a server's idle timeout, so that a test notices a connection that should have closed."""
+
 
 @dataclass(frozen=True)
 class Reply:
@@ -39,7 +44,9 @@ class Reply:
 class RawHttpsClient:
     """An HTTPS client for one node."""
 
-    def __init__(self, host: str, port: int, certificate_pem: str, timeout_s: float = 20.0) -> None:
+    def __init__(
+        self, host: str, port: int, certificate_pem: str, timeout_s: float = TIMEOUT_S
+    ) -> None:
         self.host = host
         self.port = port
         self.timeout_s = timeout_s
@@ -95,7 +102,7 @@ class RawHttpsClient:
 
     def connect(self) -> ssl.SSLSocket:
         """Open a raw TLS connection for sending non-HTTP data."""
-        tcp_socket = socket.create_connection((self.host, self.port), timeout=self.timeout_s)
+        tcp_socket = socket.create_connection((self.host, self.port), timeout=RAW_TIMEOUT_S)
         return self.create_ssl_context().wrap_socket(tcp_socket)
 
 

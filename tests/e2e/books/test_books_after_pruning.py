@@ -14,7 +14,7 @@ from tests.networks import run_network
 from tests.security.raw_client import RawHttpsClient
 from tests.virtual_clock import LIFETIME_S, RETENTION_S, WINDOW_S, VirtualClock
 
-pytestmark = [pytest.mark.allow_lag, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.allow_lag
 
 PARAMETERS = Parameters(max_validity_ms=LIFETIME_S * 1_000, window_ms=WINDOW_S * 1_000)
 
@@ -49,7 +49,7 @@ def test_new_books_find_a_pruned_payment_once_their_gap_is_filled(
 
         network.start_books()
         url, certificate = files.get_endpoint("books")
-        books = RawHttpsClient("127.0.0.1", urlsplit(url).port, certificate.read_text(), TIMEOUT_S)
+        books = RawHttpsClient("127.0.0.1", urlsplit(url).port, certificate.read_text())
         token = network.token("regulator")
 
         def look_up(id_: bytes) -> int:

@@ -14,7 +14,6 @@ import pytest
 from eth_account import Account
 from lxml import html
 
-from localnet.waiting import TIMEOUT_S
 from tallystick import Deal, LocalSigner
 from tallystick.network.wire.ids import AccountId
 from tallystick.testing import RunningNetwork
@@ -91,7 +90,7 @@ def create_staff_user(net: RunningNetwork, bank: str) -> User:
 
 def open_session(net: RunningNetwork, token: str) -> PageClient:
     certificate = (net.folder / "books" / "keys" / "tls.crt").read_text()
-    edge = RawHttpsClient("127.0.0.1", urlsplit(net.file.books[0].url).port, certificate, TIMEOUT_S)
+    edge = RawHttpsClient("127.0.0.1", urlsplit(net.file.books[0].url).port, certificate)
     return PageClient(SimpleNamespace(edge=edge)).sign_in(token)
 
 

@@ -73,7 +73,6 @@ def list_guide_commands() -> list[tuple[str, list[str]]]:
     return [(command, [line for line in lines if line != "…"]) for command, *lines in steps]
 
 
-@pytest.mark.timeout(600)
 def test_setup_guide_produces_first_compliance_case(net, tmp_path, monkeypatch, request):
     enter_bank_folder(net, "bank-b", tmp_path, monkeypatch)
     monkeypatch.setattr(bank_setup, "MODEL_SIZE", DatasetSize(days=8, people=100, towns=1))

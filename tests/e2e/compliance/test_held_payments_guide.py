@@ -5,8 +5,6 @@ shows.
 import json
 from pathlib import Path
 
-import pytest
-
 from localnet.network import BOOKS, LocalNetwork
 from tests.e2e.commands import add_staff_profile, iter_documented_commands, run_cli_process
 
@@ -16,7 +14,6 @@ SETUP = COMPATIBILITY.partition("### Appoint reviewers without bank.toml")[2].pa
 LIMITS = '[[limit]]\nasset = "USD"\ntier = 1\none_payment = "1000"\nin_24_hours = "5000"\npeople_decide = "50000"\n'
 
 
-@pytest.mark.timeout(600)  # about thirty processes in sequence
 def test_guide_commands_print_documented_output(network: LocalNetwork) -> None:
     governor, bank = ("--as", "central-bank"), ("--as", "bank-a")
     (network.folder / "limits.toml").write_text(LIMITS)

@@ -6,15 +6,12 @@ import json
 import re
 from pathlib import Path
 
-import pytest
-
 from localnet.network import BOOKS, LocalNetwork
 from tests.e2e.commands import iter_documented_commands, run_cli_process
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/guides/aml-controls.md"
 
 
-@pytest.mark.timeout(600)  # about thirty processes in sequence
 def test_documented_commands_print_documented_output(network: LocalNetwork) -> None:
     page = PAGE.read_text("utf-8").split("## Change the network's limits")[1]
     governor, bank_a = ("--as", "central-bank"), ("--as", "bank-a")

@@ -25,8 +25,6 @@ from tallystick.services.books.sync import resharding
 from tallystick.testing import free_base_port
 from tallystick.wallet.errors import Denied, WalletError
 
-pytestmark = pytest.mark.timeout(600)
-
 OPERATORS = ("north", "east", "south", "west")
 
 

@@ -46,7 +46,7 @@ def test_restored_books_catch_up_or_continue_from_a_signed_base_state(
         monkeypatch.chdir(network.folder)
         files = LocalNetwork(network.folder)
         url, certificate = files.get_endpoint(files.get_books_name("bank-b"))
-        books = RawHttpsClient("127.0.0.1", urlsplit(url).port, certificate.read_text(), TIMEOUT_S)
+        books = RawHttpsClient("127.0.0.1", urlsplit(url).port, certificate.read_text())
         scopes = "--scope read:own --scope compliance"
         token = run_documented_command(
             f"tallystick network token . --subject officer --participant bank-b {scopes}"

@@ -38,8 +38,6 @@ from tallystick.wallet.errors import Denied, Unreachable
 from tallystick.wallet.transport.endpoints import Endpoints
 from tallystick.wallet.transport.network_file import Balancer
 
-pytestmark = pytest.mark.timeout(180)
-
 RELEASED_SDK = {"Accept": "application/json, application/problem+json"}
 MERKLE_FIELDS = (b'"blind"', b'"bucket"', b'"siblings"', b'"before"', b'"mark"')
 RELEASED_APP = """

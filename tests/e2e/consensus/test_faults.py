@@ -144,7 +144,7 @@ async def settle_with_id_lookup(network, bank):
 @pytest.mark.parametrize(
     ("relayed_network", "delay_s"),
     [
-        pytest.param(engine, delay_s, marks=pytest.mark.timeout(300 + 60 * delay_s))
+        pytest.param(engine, delay_s, marks=pytest.mark.timeout(600 + 60 * delay_s))
         for delay_s in (0.8, 10)
         for engine in ENGINES
     ],

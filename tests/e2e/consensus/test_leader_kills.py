@@ -24,7 +24,6 @@ GAP_MS_MAX = 1_000 * TIMEOUT_S
 """A longer gap means that the network did not recover by itself."""
 
 
-@pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("engine", "kills"), mark_long_after([("raft", 4), ("raft", 20), ("pbft", 20)], 1)
 )

@@ -60,7 +60,6 @@ from tests.e2e.gateway.stepped_gateway import build_message
 from tests.traces import HUB_SPAN_ID, TRACE_ID, TRACEPARENT, Collector, require_sdk
 
 __all__ = ["server"]
-pytestmark = pytest.mark.timeout(600)
 
 LIST = "id,schema,name,aliases\nNK-1,Company,Drovenhal Shipping,\n"
 NEW_ASSET = """
@@ -453,7 +452,7 @@ def test_setup_ignores_an_altered_bank_file_and_waits_for_a_valid_one(network) -
     assert report["missing_banks"] == ["beta"]
     assert any("was altered" in warning for warning in report["warnings"])
     threading.Timer(2, (beta.root / "exchange/attachment (1).txt").write_text, [original]).start()
-    assert alpha.set_up("--timeout", 120)["status"] == "complete"
+    assert alpha.set_up("--timeout", round(TIMEOUT_S))["status"] == "complete"
     beta.public_file.unlink()
     beta.public_file.symlink_to(beta.root / "password")
     assert beta.set_up()["plan"][-1].startswith("Publish BANKFRPP")

@@ -17,8 +17,6 @@ from tallystick.deploy.founding.party_folder import PartyFolder
 from tallystick.wallet.transport.descriptor_file import read_descriptor
 from tests.e2e.deployment.ceremony import Ceremony
 
-pytestmark = pytest.mark.timeout(400)
-
 
 @pytest.fixture
 def ceremony(tmp_path: Path) -> Iterator[Ceremony]:

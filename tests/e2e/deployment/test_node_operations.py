@@ -42,7 +42,6 @@ def read_log_events(network: LocalNetwork, name: str) -> list[dict[str, object]]
     return [json.loads(line) for line in lines if line.startswith("{")]
 
 
-@pytest.mark.timeout(400)
 @pytest.mark.parametrize("reads", [True, False], ids=["the reader sleeps", "the reader has gone"])
 def test_node_runs_and_stops_with_unread_log_pipe(
     single_node_network: LocalNetwork, reads: bool
@@ -73,7 +72,6 @@ def test_node_runs_and_stops_with_unread_log_pipe(
             os.close(read_fd)
 
 
-@pytest.mark.timeout(500)
 def test_reload_applies_peer_change_and_ignores_invalid_config(
     tmp_path: Path,
 ) -> None:

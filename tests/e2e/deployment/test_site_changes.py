@@ -22,7 +22,7 @@ from tallystick.node.preflight import load_active_peers
 from tallystick.services.runtime.token_file import TokenFile
 from tallystick.wallet.transport.endpoints import Timeouts
 
-pytestmark = [pytest.mark.timeout(600), pytest.mark.allow_lag, pytest.mark.real_timeouts]
+pytestmark = [pytest.mark.allow_lag, pytest.mark.real_timeouts]
 
 VALIDATORS = ("north", "east", "south", "west")
 NEW_HOST = "127.0.0.2"

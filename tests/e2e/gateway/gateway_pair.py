@@ -52,7 +52,7 @@ async def serve_payer(payer: LocalGateway, folder: Path, works: bool = True, **s
     connector = aiohttp.TCPConnector(ssl=pinned_tls_context(payer.certificate), limit=0)
     headers = {"Authorization": f"Bearer {payer.network.token(payer.bank)}"}
     async with (
-        run_gateway(folder, answer_s=120, **settings) as hub,
+        run_gateway(folder, answer_s=round(TIMEOUT_S), **settings) as hub,
         aiohttp.ClientSession(connector=connector, headers=headers) as session,
     ):
         version = ListVersion(payer.network.bank_ids[payer.bank], "list", 1, b"", 0, 0, "", 0, 0)

@@ -682,7 +682,7 @@ async def test_two_instances_pay_once_and_serve_one_outbox(net, gateway_dir, ser
     async def pay(client, uetr):
         return await call(client, "POST", "/v1/iso20022", build_message(uetr).encode())
 
-    options = {"deliver_to": "https", "answer_s": 100}
+    options = {"deliver_to": "https", "answer_s": round(TIMEOUT_S)}
     async with (
         run_gateway(gateway_dir, **options) as first,
         run_gateway(gateway_dir, folder=tmp_path / "second", **options) as second,
@@ -691,7 +691,8 @@ async def test_two_instances_pay_once_and_serve_one_outbox(net, gateway_dir, ser
         ports = [await instance.server.start("127.0.0.1", 0) for instance in instances]
         tasks = [asyncio.create_task(instance.run()) for instance in instances]
         clients = [
-            HttpsClient("127.0.0.1", port, context, 120, token.read_text()) for port in ports
+            HttpsClient("127.0.0.1", port, context, 2 * TIMEOUT_S, token.read_text())
+            for port in ports
         ]
         hub_client = HubClient(f"https://127.0.0.1:{ports[1]}", token, hub.certificate, TIMEOUT_S)
         try:

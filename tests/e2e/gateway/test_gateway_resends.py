@@ -11,6 +11,7 @@ from unittest.mock import AsyncMock
 import pytest
 from typer.testing import CliRunner
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.__main__ import app
 from tallystick.services.iso.delivery import handovers
 from tallystick.services.iso.delivery.sender import DeliveryFailure
@@ -42,7 +43,7 @@ def restore(payer, tmp_path, monkeypatch):
         folder = tmp_path / uuid.uuid4().hex
         async with serve_payer(payer, folder, works=False, **settings) as (hub, _):
             if sender := hub.gateway.worker._parts.processor._sender:
-                sender._payments._wait_s = 120
+                sender._payments._wait_s = TIMEOUT_S
             yield hub
 
     monkeypatch.setattr(PaymentSigner, "compute_terms", compute_terms)

@@ -10,6 +10,7 @@ from typer.testing import CliRunner
 
 from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
+from localnet.waiting import TIMEOUT_S
 from tallystick.__main__ import app
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tests.e2e.gateway.stepped_gateway import build_message, run_gateway
@@ -74,7 +75,7 @@ async def test_trace_and_metrics_cover_settled_refused_and_held_payments(hub):
             await gateway.server.start("127.0.0.1", 0),
             pinned_tls_context(local.certificate),
         )
-        client = HttpsClient("127.0.0.1", port, context, 120, network.token("prometheus"))
+        client = HttpsClient("127.0.0.1", port, context, TIMEOUT_S, network.token("prometheus"))
         try:
             for error, ready in ("", 1), ("the token is unplugged", 0):
                 gateway.worker.signer_error = error

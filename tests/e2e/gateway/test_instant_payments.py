@@ -11,7 +11,7 @@ from localnet.errors import ScriptError
 from localnet.gateway import LocalGateway
 from localnet.network import ChildProcess, LocalNetwork, tallystick_command
 from localnet.releases import unpack_previous_release
-from localnet.waiting import wait_until_async
+from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.__main__ import app
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.json_format import receipt_from_bytes
@@ -128,7 +128,7 @@ async def test_large_file_delays_no_instant_payment(banks, monkeypatch):
         return await store_messages(intake, *arguments)
 
     monkeypatch.setattr(Intake, "_store_messages", read_slowly)
-    async with a.run(answer_s=30), b.run():
+    async with a.run(answer_s=round(TIMEOUT_S)), b.run():
         files = {x: x.send(x.build(y, **{INSTANT: ""}) + " " * 40_000) for x, y in ((a, b), (b, a))}
         await wait_until_async(lambda: len(reading) == 2)
         for padding in "", " " * 40_000:

@@ -56,7 +56,6 @@ from tests.networks import run_network
 from tests.verifier.npm_package import app, run_command
 
 __all__ = ["app"]  # pytest fixture
-pytestmark = pytest.mark.timeout(600)
 
 PASSWORD = "correct horse battery"
 BANK_NUMBERS = itertools.count(20)

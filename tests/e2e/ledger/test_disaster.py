@@ -35,7 +35,7 @@ from tests.e2e.ledger.id_lookups import assert_id_is_remembered
 from tests.e2e.ledger.pruning import init_pruning_network, prune_all_blocks
 from tests.virtual_clock import VirtualClock
 
-pytestmark = [pytest.mark.allow_lag, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.allow_lag
 
 SURVIVORS, LOST = ("bank-b", "bank-c"), ("bank-a", "bank-d")
 

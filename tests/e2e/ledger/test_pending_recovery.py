@@ -168,7 +168,6 @@ async def fund_and_configure(parties: Parties) -> None:
     assert all(outcomes)
 
 
-@pytest.mark.timeout(600)
 async def test_pending_payments_survive_recovery_and_are_paid_once(
     network: LocalNetwork, clock: VirtualClock
 ) -> None:

@@ -105,7 +105,6 @@ def corrupt_ledger(network: LocalNetwork, name: str) -> tuple[int, int]:
 
 
 @pytest.mark.long(after=1)
-@pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", [BANK, OBSERVER])
 async def test_repair_recovers_all_blocks_of_pruned_node(
     pruning_network: LocalNetwork, clock: VirtualClock, name: str
@@ -149,7 +148,6 @@ async def test_repair_recovers_all_blocks_of_pruned_node(
     )
 
 
-@pytest.mark.timeout(600)
 async def test_rejoined_node_continues_its_archive(
     pruning_network: LocalNetwork, clock: VirtualClock
 ) -> None:

@@ -29,7 +29,6 @@ PASS_TIMEOUTS = (
     "services.books.api.block_waiters.WAIT_S",
     "services.database.read_snapshot.WAIT_S",
     "wallet.submission.idempotency.ID_LOOKUP_TIMEOUT_S",
-    "wallet.submission.used_ids.HEIGHT_WAIT_S",
 )
 
 

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Generator, Iterator
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from operator import methodcaller
 
 import pytest
@@ -23,6 +24,7 @@ from localnet.waiting import TIMEOUT_S
 from tallystick import Deal, LocalSigner, Outcome, RestrictionFlag, Wallet
 from tallystick.common.clock import unix_ms
 from tallystick.testing import RunningNetwork
+from tallystick.wallet.transport.endpoints import Timeouts
 from tests.networks import run_network
 
 SEED = 47
@@ -223,7 +225,6 @@ SCENARIOS = (
 OPTIONAL_LOOKUP_TIMEOUTS = (
     "payment_requests.request_payer.LOOKUP_TIMEOUT_S",
     "submission.idempotency.ID_LOOKUP_TIMEOUT_S",
-    "_api.approvals.LOOKUP_TIMEOUT_S",
 )
 
 
@@ -239,6 +240,8 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
 async def open_actors(net: RunningNetwork, stack: AsyncExitStack) -> Actors:
     """Customers' tokens are bound to their accounts."""
     actors = Actors()
+    timeouts = Timeouts(connect_s=TIMEOUT_S, answer_s=TIMEOUT_S, unreachable_s=TIMEOUT_S)
+    create_wallet = partial(Wallet, net.file, timeouts=timeouts)
     for name in ("central-bank", "bank-a", "bank-b", "alice", "shop"):
         if bank := {"alice": "bank-a", "shop": "bank-b"}.get(name):
             key = LocalSigner.generate()
@@ -249,7 +252,7 @@ async def open_actors(net: RunningNetwork, stack: AsyncExitStack) -> Actors:
         net.fund(account, "2000.00")
         actors.wallets[name] = [
             await stack.enter_async_context(
-                Wallet(net.file, CountingSigner(key, key.key), account, token, now_ms=clock)
+                create_wallet(CountingSigner(key, key.key), account, token, now_ms=clock)
             )
             for clock in (unix_ms, unix_ms, lambda: unix_ms() + LATE_MS)
         ]

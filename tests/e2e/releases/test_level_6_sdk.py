@@ -52,7 +52,6 @@ def test_every_feature_added_since_level_6_has_a_test_scenario() -> None:
     }
 
 
-@pytest.mark.timeout(600)
 def test_level_6_sdk_tolerates_all_later_additions(tmp_path: Path) -> None:
     if obstacle := find_release_unavailable_reason(COMMIT):
         pytest.skip(obstacle)

@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
-from localnet.waiting import wait_until
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.errors import NotTaken
 from tests.books.process import BooksProcess, start_process, stop_process
 from tests.networks import run_network
 
 PROGRAM = Path(__file__).resolve().parent / "ethclient"
-BUILD_TIMEOUT_S = 900
+BUILD_TIMEOUT_S = 8 * TIMEOUT_S
 """The first go-ethereum build takes several minutes. Go caches the result."""
 
 pytestmark = pytest.mark.timeout(BUILD_TIMEOUT_S + 300)

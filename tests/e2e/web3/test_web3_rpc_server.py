@@ -17,7 +17,7 @@ from web3.utils.subscriptions import EthSubscription
 from websockets import ConnectionClosed
 
 import tallystick.web3
-from localnet.waiting import wait_until, wait_until_async
+from localnet.waiting import TIMEOUT_S, wait_until, wait_until_async
 from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.process import BooksProcess, start_process, stop_process
@@ -46,9 +46,8 @@ class Web3Server:
         return f"{scheme}://127.0.0.1:{self.port}/{self.network.token(participant)}"
 
     def connect(self, participant: str) -> Web3:
-        return Web3(
-            HTTPProvider(self.url(participant), request_kwargs={"verify": str(self.certificate)})
-        )
+        options = {"verify": str(self.certificate), "timeout": TIMEOUT_S}
+        return Web3(HTTPProvider(self.url(participant), request_kwargs=options))
 
     def websocket_provider(self, participant: str) -> WebSocketProvider:
         context = ssl.create_default_context(cafile=str(self.certificate))
