@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from types import SimpleNamespace
-from unittest.mock import patch
 
 import pytest
 from msgspec import json
@@ -24,7 +23,6 @@ from tallystick.server.http.middleware import PAGES
 from tallystick.services.books.compliance.controls.pages import USAGE
 from tallystick.services.books.statements.historical_proofs.replay import generate_proofs
 from tallystick.services.books.web.templating import WEB_FOLDER
-from tallystick.services.compliance.cases import hit_batches
 from tallystick.services.compliance.screening.policy import Settings, Start
 from tallystick.services.compliance.screening.signed_log import (
     append_entry,
@@ -39,7 +37,7 @@ from tests.books.fraud_alert_scenario import MODEL, REASONS
 from tests.books.hub_customers import ERIKA
 from tests.books.ledgers import ALDER, CENTRAL, AccountHolder
 from tests.books.page_client import PagesHarness
-from tests.books.shards import shared_mixed_scenario
+from tests.books.shards import build_mixed_scenario
 from tests.e2e.books.page_visitor import PageLog, Visitor, sign_in
 from tests.e2e.browser import browser, chromium
 from tests.tidy.repository import ROOT, list_tracked_files
@@ -112,7 +110,7 @@ class Site:
 @pytest.fixture(scope="module")
 def site(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     log = PageLog(tmp_path_factory.mktemp("screenshots"))
-    bank = IndexingBank(shared_mixed_scenario.__wrapped__())
+    bank = IndexingBank(build_mixed_scenario())
     bank.harness = PagesHarness(tmp_path_factory.mktemp("books"), bank.fake_ledger, submitter=bank)
     bank.harness.app[USAGE] = bank.usage
     approving_bank = ApprovingBank(tmp_path_factory.mktemp("approvals"))
@@ -352,7 +350,6 @@ def investigate(site: Site) -> None:
         user.open("/access-log", "access_log")
 
 
-@patch.object(hit_batches, "SIGNED_BATCH_LEVEL", 1)  # the tours share a ledger of an earlier level
 def sign_screening_decisions(site: Site) -> None:
     bank, harness = site.bank, site.bank.harness
     case, _, _ = bank.hit(bank.customer(), "Mirela Tovarnik", 41_00)
