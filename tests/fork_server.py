@@ -77,9 +77,9 @@ WALLET_TIMEOUT = "TALLYSTICK_TEST_WALLET_TIMEOUT_S"
 """An environment variable that replaces these defaults in commands. Servers keep the real ones."""
 WALLET_TIMEOUT_FIELDS = ("connect_s", "answer_s")
 WALLET_TIMEOUT_CONSTANTS = {
-    "tallystick.cli.wallet_support.reference_upload": "UPLOAD_TIMEOUT_S",
     "tallystick.wallet._api.approvals": "LOOKUP_TIMEOUT_S",
     "tallystick.wallet.history.books_http": "REQUEST_TIMEOUT_S",
+    "tallystick.wallet.procedures.reference_upload": "UPLOAD_TIMEOUT_S",
     "tallystick.wallet.submission.idempotency": "HEIGHT_WAIT_S",
     "tallystick.wallet.submission.used_ids": "HEIGHT_WAIT_S",
 }
