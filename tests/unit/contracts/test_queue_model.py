@@ -6,10 +6,18 @@ pass leaves nothing that could settle alone.
 
 from dataclasses import dataclass
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+from hypothesis.stateful import (
+    RuleBasedStateMachine,
+    invariant,
+    precondition,
+    rule,
+    run_state_machine_as_test,
+)
 
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.receipts import Cause, Outcome, Status
 from tallystick.network.wire.transactions import Instruction, Transaction
 from tallystick.network.wire.transactions.queues import QueueAction
@@ -35,9 +43,10 @@ class QueuedPayment:
 
 
 class QueueMachine(RuleBasedStateMachine):
-    def __init__(self) -> None:
+    def __init__(self, level: int) -> None:
         super().__init__()
-        self.banks, self.balances = BanksLedger(OPENING, level=6), list(OPENING)
+        self.level = level
+        self.banks, self.balances = BanksLedger(OPENING, level), list(OPENING)
         self.queued: list[QueuedPayment] = []
         """All banks' payments in one list, whose order is that of each bank's queue."""
 
@@ -64,9 +73,9 @@ class QueueMachine(RuleBasedStateMachine):
     def apply_extra_outcomes(self, extra_outcomes: list[Outcome]) -> None:
         """Check and apply a block's outcomes without a transaction."""
         settled = {entry.id for entry in extra_outcomes if entry.status == Status.SETTLED}
-        assert settled == {
-            entry.id for entry in extra_outcomes[len(extra_outcomes) - len(settled) :]
-        }
+        if self.level == 6:  # later levels net first, and expire with the steps that are left
+            expired_count = len(extra_outcomes) - len(settled)
+            assert settled == {entry.id for entry in extra_outcomes[expired_count:]}
         for debtor in range(3):
             is_blocked = False
             for entry in self.due_payments(debtor):
@@ -165,7 +174,7 @@ class QueueMachine(RuleBasedStateMachine):
             assert all(entry.amount > self.balances[bank] for entry in unblocked)
 
 
-TestQueues = QueueMachine.TestCase
-TestQueues.settings = settings(
-    max_examples=30, stateful_step_count=25, derandomize=True, deadline=None
-)
+@pytest.mark.parametrize("level", [NEWEST, pytest.param(6, marks=pytest.mark.long)])
+def test_queues_agree_with_the_model(level: int) -> None:
+    limits = settings(max_examples=30, stateful_step_count=25)
+    run_state_machine_as_test(lambda: QueueMachine(level), settings=limits)
