@@ -21,7 +21,7 @@ from tests.explorer.planted_bugs import (
     plant_view_change_without_proof,
 )
 
-CHUNK_SIZE = 250
+CHUNK_SIZE = 100
 RUNS = {"raft": 2_000, "pbft": 1_500}
 """The number of runs per engine, which take about half a minute on one core."""
 VIOLATION_ERRORS = (AssertionError, InvariantError)

@@ -31,6 +31,7 @@ def run_plan(latency, load_ms=9_000, **options):
     return result.latency
 
 
+@pytest.mark.long(after=1)
 @pytest.mark.parametrize(("members", "malicious"), [(4, (1,)), (7, (1, 2))])
 def test_leaders_that_stall_and_starve_their_successors_stay_within_the_bound(members, malicious):
     strategy = replace(USURPER, starved_count=2, starves_successor=True)

@@ -24,7 +24,7 @@ CASES = {
 @pytest.mark.parametrize(
     ("seed_count", "cases"),
     [
-        pytest.param(4, COMMON_CASES, id="short"),
+        pytest.param(2, COMMON_CASES, id="short"),
         pytest.param(
             24,
             CASES,

@@ -40,6 +40,7 @@ def test_seeds_cover_all_cases_and_keep_invariants(engine: Engine, numbers: Sequ
     assert not CASES - sum((Counter(result.outcomes) for result in results), Counter[str]()).keys()
 
 
+@pytest.mark.long(after=1)
 @pytest.mark.parametrize(
     ("module", "name", "planted", "number", "message"),
     [

@@ -165,6 +165,7 @@ def run_short_simulation(seed: int, engine: Engine) -> Simulation:
     return simulation
 
 
+@pytest.mark.long(after=1)
 @pytest.mark.parametrize(
     ("engine", "seed"), [("pbft", 2), ("pbft", 10_004), ("raft", 4), ("raft", 6)]
 )

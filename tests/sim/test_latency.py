@@ -83,6 +83,7 @@ def test_honest_network_at_half_load_keeps_its_leader():
     assert run_plan(LatencyPlan(HALF_LOAD_MS, SCALE), load_ms=8_000).views == 0
 
 
+@pytest.mark.long(after=1)
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
 @pytest.mark.parametrize("fault", ["link_ms", "disk_ms"])
 def test_payments_continue_with_four_seconds_of_delay(engine, fault):

@@ -62,6 +62,7 @@ def test_blocks_become_final_while_messages_take_longer_than_first_timeout(engin
     assert_payments_resume(cluster)
 
 
+@pytest.mark.long(after=1)
 @pytest.mark.parametrize(("timeout_ms_max", "delay_ms"), [(1_000, 2_000), (8_000, 9_000)])
 def test_blocks_become_final_with_a_delay_above_the_maximum_timeout(timeout_ms_max, delay_ms):
     cluster = start_cluster("pbft", Parameters(view_timeout_ms_max=timeout_ms_max))

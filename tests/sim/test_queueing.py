@@ -32,13 +32,16 @@ CASES = {
     "Queue: settled in the last netting",
     "Queue: upgrade with queued payments",
 }
-"""The cases that must occur at least once in eight seeds."""
+"""The cases that must occur in at least one seed."""
 
 _net = NettingPass.run_netting
 
 
+@pytest.mark.long(after=1)
 @pytest.mark.parametrize(
-    ("engine", "numbers"), [("pbft", [*range(7), 18]), ("raft", range(8))], ids=["pbft", "raft"]
+    ("engine", "numbers"),
+    [("pbft", [5]), ("raft", [5]), ("pbft", [*range(7), 18]), ("raft", range(8))],
+    ids=["pbft", "raft", "pbft-long", "raft-long"],
 )
 def test_seeds_cover_all_cases_and_keep_invariants(engine: Engine, numbers) -> None:
     results = [run_seed(BUSY_FROM + number, engine=engine) for number in numbers]

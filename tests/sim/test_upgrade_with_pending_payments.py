@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.selection import mark_long_after
 from tests.sim.failures import describe_failures
 from tests.sim.plan import STRICT_FROM
 from tests.sim.run import run_seed
@@ -14,8 +15,11 @@ UPGRADE_CASES = {
 }
 
 
-@pytest.mark.parametrize("engine", ["pbft", pytest.param("raft", marks=pytest.mark.long)])
-def test_upgrade_with_holds_deals_and_queues_keeps_every_invariant(engine):
-    results = [run_seed(STRICT_FROM + number, engine=engine) for number in range(6)]
+@pytest.mark.parametrize(
+    ("engine", "numbers"),
+    mark_long_after([("pbft", [5]), ("pbft", range(6)), ("raft", range(6))], 1),
+)
+def test_upgrade_with_holds_deals_and_queues_keeps_every_invariant(engine, numbers):
+    results = [run_seed(STRICT_FROM + number, engine=engine) for number in numbers]
     assert describe_failures(results, engine) == []
     assert not UPGRADE_CASES.difference(*(result.outcomes for result in results))

@@ -17,7 +17,7 @@ The state space is small for three reasons:
 
 from collections.abc import Collection, Container, Iterable, Iterator
 from dataclasses import dataclass, field
-from functools import lru_cache
+from functools import cache, lru_cache
 from itertools import combinations, product
 from typing import NamedTuple, TypeAlias
 
@@ -340,14 +340,15 @@ def _maximal_tip_sets(
         ]
         for highest in known
     ]
+
+    @cache
+    def select_tips_with_liar(pair: tuple[Certificate, ...]) -> frozenset[Certificate]:
+        quorums = ((*pair, byzantine_choice) for byzantine_choice in sorted_certificates)
+        return frozenset().union(*map(rules.select_tips, quorums))
+
     tip_sets: set[frozenset[Certificate]] = set()
     for honest in product(*options):
-        quorums = [honest]
-        quorums += [
-            (*pair, byzantine_choice)
-            for pair in combinations(honest, 2)
-            for byzantine_choice in sorted_certificates
-        ]
-        tip_sets.add(frozenset().union(*(rules.select_tips(quorum) for quorum in quorums)))
+        tips_with_liar = map(select_tips_with_liar, combinations(honest, 2))
+        tip_sets.add(frozenset(rules.select_tips(honest)).union(*tips_with_liar))
     maximal = [tips for tips in tip_sets if not any(tips < other_tips for other_tips in tip_sets)]
     return sorted(maximal, key=lambda tips: sorted(str(tip) for tip in tips))

@@ -252,6 +252,7 @@ def test_conflicting_vote_inside_certificate_is_detected() -> None:
     assert [(evidence.signer, evidence.kind) for evidence in cluster.found[2]] == [(1, Kind.COMMIT)]
 
 
+@pytest.mark.long(after=10)
 @pytest.mark.parametrize("seed", range(60))
 def test_honest_validators_are_never_accused(seed: int) -> None:
     """Runs include message loss, duplicates, crashes at any point, ticks and view changes. One

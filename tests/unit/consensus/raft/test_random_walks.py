@@ -75,6 +75,7 @@ def _serve_read_unconfirmed(state: RaftState, requester: NodeId, token: int, now
         state.effects.append(ReadIndexResult(token, state.commit_index))
 
 
+@pytest.mark.long(after=1)
 @pytest.mark.parametrize(
     ("room", "name", "mutant"),
     [

@@ -49,6 +49,7 @@ def start_change_with_held_disk(replicas: EpochNetwork, node: int) -> Held:
     return held_writes
 
 
+@pytest.mark.long(after=1)
 @pytest.mark.parametrize("pipeline", [1, 4])
 @pytest.mark.parametrize("node", [0, 2, SPARE])
 def test_node_recovers_from_crash_at_any_write_during_epoch_change(
