@@ -3,6 +3,7 @@
 import atexit
 import gc
 import signal
+import sys
 import threading
 
 _HAS_DEFAULT_SIGINT = (
@@ -15,6 +16,7 @@ if _HAS_DEFAULT_SIGINT:
 
 from typing import Annotated
 
+import structlog
 import typer
 
 from tallystick import __version__
@@ -53,6 +55,8 @@ def main() -> None:
     gc.set_threshold(50_000)  # with the default, collections take a tenth of the import time
     atexit.register(gc.freeze)  # collecting the modules at exit takes longer than most commands
     mark_single_command_process()
+    # structlog's default is standard output, which programs parse.
+    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
     app()
 
 

@@ -26,6 +26,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import structlog
+
 from tallystick.common.address import find_loopback
 from tallystick.common.clock import unix_ms
 from tallystick.deploy.local_network import network_runner
@@ -113,7 +115,8 @@ def running_network(
     Returns:
         A context manager that yields the started network.
     """
-    limit_logging_to_errors()
+    if not structlog.is_configured():
+        limit_logging_to_errors()
     network = RunningNetwork(folder, members, engine, parameters, operators)
     try:
         network.start()

@@ -29,7 +29,7 @@ def run_bank(
     if instance := select_instance(folder, instance_name):
         os.environ.setdefault(DRAIN_DELAY_VARIABLE, str(DRAIN_DELAY_S))
     if instance is None or instance.node:
-        configure_logging("bank", "warning")  # the default would write to standard output
+        configure_logging("bank", "warning")
         with download_display as progress:
             prepare_observer(folder, report, progress, with_node=with_node)
     runner = BankRunner(folder, report, with_node=with_node, instance=instance)

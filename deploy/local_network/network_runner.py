@@ -444,8 +444,5 @@ class NetworkRunner:
 
 
 def limit_logging_to_errors() -> None:
-    """Limit node logging to errors unless it is configured. Otherwise each node warns about
-    missing peers at startup.
-    """
-    if not structlog.is_configured():
-        structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
+    """Limit node logging to errors. Otherwise each node warns about missing peers at startup."""
+    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))

@@ -13,7 +13,7 @@ from tallystick.__main__ import app
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.deploy.credentials.tokens import create_issuer, issue_token, write_private_file
 from tallystick.server.auth.tokens import Scope
-from tallystick.testing import RunningNetwork, limit_logging_to_errors
+from tallystick.testing import RunningNetwork
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.core.tx_builder import Terms
 
@@ -25,7 +25,6 @@ RAISE = f"network level raise --latest --ready ready {GOVERNOR}"
 
 @pytest.fixture
 def network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningNetwork]:
-    limit_logging_to_errors()
     network = RunningNetwork(tmp_path / "network")
     chain, expires_s = Terms.of(network.file.genesis).chain, int(time.time()) + 3_600
     document = json.loads((network.folder / "network.json").read_text())
