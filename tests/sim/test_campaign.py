@@ -69,14 +69,14 @@ def test_minimized_fault_plan_can_be_run(engine: Engine) -> None:
 
 def test_campaign_runs_each_seed_once_in_order() -> None:
     campaign = Campaign("raft")
-    for summary in run_seeds("raft", range(30, 32), None, jobs=1):
+    for summary in run_seeds("raft", range(30, 34), None, jobs=1):
         campaign.add(summary)
-    assert (campaign.first, campaign.last, campaign.seeds) == (30, 31, 2)
+    assert (campaign.first, campaign.last, campaign.seeds) == (30, 33, 4)
     assert campaign.failures == []
     report = json.loads(campaign.format_json())
-    assert report["seeds"] == 2
+    assert report["seeds"] == 4
     assert report["events"] == sum(
-        run_and_summarize_seed("raft", seed).events for seed in range(30, 32)
+        run_and_summarize_seed("raft", seed).events for seed in range(30, 34)
     )
     assert report["virtual_hours"] > 0
     assert set(campaign.faults) & {*FAULTS, *LATER_FAULTS, "loss", "reorder", "duplication"}
