@@ -16,12 +16,14 @@ if _HAS_DEFAULT_SIGINT:
 
 from typing import Annotated
 
-import structlog
 import typer
 
 from tallystick import __version__
 from tallystick.cli.command_groups import RootGroup, command_group
-from tallystick.cli.wallet_support.interrupts import mark_single_command_process
+from tallystick.cli.wallet_support.interrupts import (
+    is_single_command_process,
+    mark_single_command_process,
+)
 
 if _HAS_DEFAULT_SIGINT:
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -47,7 +49,15 @@ def _root(
         typer.Option("--version", callback=_show_version, is_eager=True, help="Show the version."),
     ] = False,
 ) -> None:
-    pass
+    if is_single_command_process():
+        _send_logs_to_standard_error()
+
+
+def _send_logs_to_standard_error() -> None:
+    """Replace structlog's default of standard output, which programs parse."""
+    import structlog  # the root command's help and version do not need this slow import
+
+    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
 
 
 def main() -> None:
@@ -55,8 +65,6 @@ def main() -> None:
     gc.set_threshold(50_000)  # with the default, collections take a tenth of the import time
     atexit.register(gc.freeze)  # collecting the modules at exit takes longer than most commands
     mark_single_command_process()
-    # structlog's default is standard output, which programs parse.
-    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
     app()
 
 

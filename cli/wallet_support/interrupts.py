@@ -35,6 +35,11 @@ def mark_single_command_process() -> None:
     _ProcessState.exits_after_command = True
 
 
+def is_single_command_process() -> bool:
+    """Return whether this process exits after the current command."""
+    return _ProcessState.exits_after_command
+
+
 def ignore_interrupts() -> None:
     """Ignore termination signals from now on, because the command has sent a transaction and is
     about to exit with a known code.

@@ -90,7 +90,7 @@ def _truncate_file(path: Path, end: int) -> None:
         os.fsync(fd)
     finally:
         os.close(fd)
-    if structlog.is_configured():  # unconfigured in CLI commands, whose output must stay clean
+    if structlog.is_configured():  # its default would write to a program's standard output
         _log.warning("left out a write that was cut off", file=path.name, at=end, bytes=lost_bytes)
 
 
