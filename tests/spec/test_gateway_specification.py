@@ -130,7 +130,8 @@ def compare_totals(patch):
 
 
 def record_am05_for_unpaid_id(patch):
-    patch.setattr(next_step, "NEITHER_PAID", comparison.REUSED_UETR)
+    duplicate = comparison.compare_message(Evidence(Unused(), rival=Rival.STORED)).verdict
+    patch.setattr(next_step, "NEITHER_PAID", duplicate)
 
 
 def compare_by_amount_after_rotation(patch):

@@ -33,14 +33,14 @@ from tallystick.services.iso.payment.declared_forms import DeclaredForms
 from tallystick.services.iso.status.attempts import find_dated_status
 from tallystick.services.iso.status.claims import Standing, classify_claim
 from tallystick.services.iso.status.comparison import (
-    REUSED_TRANSACTION_ID,
+    RivalClaim,
+    compare_message,
     defers_to_id,
     find_inquiry_status,
     get_id_status,
 )
 from tallystick.services.iso.status.lookups import Remembered, Unused
 from tallystick.services.iso.status.markers import Claim, MissedDate
-from tallystick.services.iso.status.next_step import ORIGINAL_LOST
 from tallystick.services.iso.store import message_store
 
 _NOT_ON_LEDGER: Final = Verdict(PENDING, None, "The payment has not reached the ledger yet.")
@@ -128,7 +128,7 @@ class PaymentFinder:
             return FoundPayment(b"", Verdict(PENDING, None, text), None, "RJCR", row)
         if uetr != claim.uetr:
             if standing in (Standing.REUSED, Standing.POSSIBLE_COPY):
-                verdict = REUSED_TRANSACTION_ID if claim.content_hash else ORIGINAL_LOST
+                verdict = compare_message(RivalClaim(claim)).verdict
                 return FoundPayment(b"", verdict, None, "RJCR", row)
             return await self._find_by_uetr(original, claim.uetr)
         if payment and message:  # after a restore, a different message may have the payment's key

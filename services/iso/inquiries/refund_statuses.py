@@ -19,9 +19,10 @@ from tallystick.services.iso.messages.payment_status import COVERED, PENDING, RE
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.status.comparison import (
+    Referral,
+    compare_message,
     defers_to_id,
     has_failed,
-    resolve_duplicate_status,
 )
 from tallystick.services.iso.status.refunds import implies_refund
 from tallystick.services.iso.store.message_store import MessageRow
@@ -62,7 +63,7 @@ class RefundStatuses:
     async def _find_duplicate_status(self, row: MessageRow | None) -> Verdict:
         if row is None:
             return MESSAGE_LOST
-        verdict = resolve_duplicate_status(row.is_resolved_as_paid)
+        verdict = compare_message(Referral(None, row.is_resolved_as_paid)).verdict
         if not implies_refund(verdict):
             return verdict
         lookups = await self.refusals.reject_unused_ids({row.key: verdict})

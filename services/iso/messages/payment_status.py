@@ -141,7 +141,6 @@ _ISO_REASON_CODES: Final = {
     RejectReason.KEYS_REPLACED: "DS0H",
     RejectReason.UNKNOWN_ACCOUNT: "AC02",
     RejectReason.WRONG_KEYS: "DS0H",
-    RejectReason.ID_TAKEN: DUPLICATE_UETR,
     RejectReason.UNKNOWN_CREDITOR: "AC03",
     RejectReason.UNKNOWN_ASSET: "AM03",
     RejectReason.INSUFFICIENT_FUNDS: NOT_FUNDED,
@@ -193,7 +192,12 @@ def expired_status(reason: RejectReason) -> Verdict:
 
 
 def ledger_rejection_status(reason: RejectReason) -> Verdict:
-    """Return the RJCT status for a payment that the ledger has rejected for `reason`."""
+    """Return the RJCT status for a payment that the ledger has rejected for `reason`.
+
+    `ID_TAKEN` gives PDNG, because the transaction that has the id may be the same payment.
+    """
+    if reason is RejectReason.ID_TAKEN:
+        return Verdict(PENDING, None, reason.sentence)
     reason = _REPORTED_AS.get(reason, reason)
     text = _TEXTS.get(reason, reason.sentence)
     return Verdict(REJECTED, _ISO_REASON_CODES.get(reason, "NARR"), text)

@@ -13,7 +13,9 @@ from tallystick.services.iso.messages.execution_dates import value_date
 from tallystick.services.iso.messages.message_ids import derive_message_key, get_uetr
 from tallystick.services.iso.messages.payment_status import PENDING, Verdict
 from tallystick.services.iso.status.comparison import (
-    REUSED_UETR,
+    Evidence,
+    LostRecord,
+    compare_message,
     defers_to_id,
     get_id_status,
     has_failed,
@@ -79,10 +81,13 @@ def confirm_rejection(
 
     If that attempt is lost, the message may have been paid as the next one before a restore.
     """
-    if isinstance(lookup, Remembered) and is_resolved_as_paid is None:
-        return get_id_status(lookup)
-    if isinstance(lookup, Remembered) and is_resolved_as_paid and not defers_to_id(rejection):
-        return REUSED_UETR
+    if isinstance(lookup, Remembered):
+        if is_resolved_as_paid is False or (is_resolved_as_paid and defers_to_id(rejection)):
+            return rejection  # the operator agrees with it
+        evidence = Evidence(
+            lookup, lost_record=LostRecord.ATTEMPT, is_resolved_as_paid=is_resolved_as_paid
+        )
+        return compare_message(evidence).verdict
     if isinstance(lookup, Unused) and rejection.has_missed_date:  # the validators were behind
         return get_id_status(lookup)
     return rejection

@@ -1,8 +1,8 @@
 """Compares a message with the evidence about its ledger id.
 
-No other module builds an outgoing payment's ACSC or AM05. ACSC needs proof that the payment was
-made for this message, and AM05 needs proof of a different one. Everything else is unproven (PDNG).
-An operator's resolution counts only where no other evidence decides.
+`compare_message` is the only source of an outgoing payment's ACSC or AM05. ACSC needs proof that
+the payment was made for this message, and AM05 needs proof of a different one. Everything else is
+unproven (PDNG). An operator's resolution counts only where no other evidence decides.
 """
 
 from dataclasses import dataclass, replace
@@ -30,9 +30,8 @@ from tallystick.services.iso.status.lookups import (
     Unavailable,
     Unused,
     get_note,
-    is_settled_payment,
 )
-from tallystick.services.iso.status.markers import Refusal
+from tallystick.services.iso.status.markers import Claim, Refusal
 
 SECRET_ID_BYTES: Final = 16
 """The length of the first half of a fingerprint, which does not depend on the message's content."""
@@ -71,6 +70,15 @@ class Confirmation(Enum):
     REFUSED = auto()
 
 
+class LostRecord(Enum):
+    """A lost record that would show whether a message was paid under another id."""
+
+    ATTEMPT = auto()
+    """The attempt at which the message was rejected. It may have been paid as the next one."""
+    CLAIM = auto()
+    """The claim on its `TxId`. It may have been paid with or without a UETR."""
+
+
 @dataclass(frozen=True, slots=True)
 class Evidence:
     """What is known about a message and a ledger id."""
@@ -95,8 +103,25 @@ class Evidence:
     """Whether officers have ordered this return. The gateway rebuilds its message with the current
     date, and the id, amount and payee are the whole order.
     """
+    lost_record: LostRecord | None = None
     is_resolved_as_paid: bool | None = None
     """What an operator has found in the bank's other records, if anything."""
+
+
+@dataclass(frozen=True, slots=True)
+class RivalClaim:
+    """A claim that assigns a message's `TxId` to another id, and does not have its content."""
+
+    claim: Claim
+
+
+@dataclass(frozen=True, slots=True)
+class Referral:
+    """What is known about the payment to which an AM05 has referred a status request."""
+
+    lookup: Lookup | None
+    """None if the AM05 points to no transaction with the message's own id."""
+    is_resolved_as_paid: bool | None
 
 
 class OtherUses(NamedTuple):
@@ -121,11 +146,11 @@ def _build_duplicate_status(text: str) -> Verdict:
     return Verdict(REJECTED, DUPLICATE_UETR, text)
 
 
-REUSED_UETR: Final = _build_duplicate_status(
+_REUSED_UETR: Final = _build_duplicate_status(
     "An earlier message with this UETR had different content and may have settled. Do not pay "
     "again. Request its status with a pacs.028."
 )
-REUSED_TRANSACTION_ID: Final = _build_duplicate_status(
+_REUSED_TRANSACTION_ID: Final = _build_duplicate_status(
     "An earlier message with this TxId had different content, or added or lacked the UETR. It may "
     "have settled. Do not pay again. Request its status with a pacs.028."
 )
@@ -133,18 +158,20 @@ DATE_NOT_LATER: Final = _build_duplicate_status(
     "An earlier message with this UETR missed its value date. A new attempt needs a later value "
     f"date, and a UETR has at most {ATTEMPTS_MAX} attempts."
 )
-_DUPLICATE_STATUSES: Final = {
+_DUPLICATE_STATUSES: Final[dict[Rival | LostRecord | None, Verdict]] = {
     None: _build_duplicate_status(
         "This UETR was already used for a different payment, which is not affected."
     ),
-    Rival.STORED: REUSED_UETR,
-    Rival.PAID: REUSED_UETR,
-    Rival.PAYEE_BANK: REUSED_UETR,
-    Rival.TRANSACTION_ID: REUSED_TRANSACTION_ID,
+    Rival.STORED: _REUSED_UETR,
+    Rival.PAID: _REUSED_UETR,
+    Rival.PAYEE_BANK: _REUSED_UETR,
+    Rival.TRANSACTION_ID: _REUSED_TRANSACTION_ID,
     Rival.FILE: _build_duplicate_status(
         "MsgId was already used by another file, which may have paid this order. Do not pay it "
         "again."
     ),
+    LostRecord.ATTEMPT: _REUSED_UETR,
+    LostRecord.CLAIM: _REUSED_TRANSACTION_ID,
 }
 NEITHER_PAID: Final = gateway_rejection_status(
     "NARR",
@@ -155,6 +182,13 @@ RESOLVED_AS_UNPAID: Final = gateway_rejection_status(
     "MS03", "An operator has found that the payment was not made. Its id cannot be used again."
 )
 """The lost reason may have been a sanctions hit, so this has the same code."""
+ORIGINAL_LOST: Final = Verdict(
+    PENDING,
+    None,
+    "Do not pay again: this TxId was used without a UETR. Resend that message.",
+    is_waiting=True,
+    is_unverifiable=True,
+)
 _NOT_ON_LEDGER: Final = Verdict(PENDING, None, "The payment has not reached the ledger yet.")
 _ORIGINAL_NOT_PAID: Final = Verdict(
     PENDING,
@@ -185,17 +219,55 @@ _AWAITS_RESOLUTION: Final = Verdict(
 )
 
 
-def compare_message(evidence: Evidence) -> Comparison:
-    """Return whether the transaction that has an id stands for a message, and its status."""
-    comparison, lookup = _compare_with_lookup(evidence), evidence.lookup
+def compare_message(evidence: Evidence | RivalClaim | Referral) -> Comparison:
+    """Return whether the transaction in the evidence stands for a message, and its status."""
+    match evidence:
+        case Evidence():
+            comparison = _apply_resolution(evidence, _compare_with_lookup(evidence))
+            if _is_paid_under_other_id(evidence, comparison.verdict):
+                return Comparison(Match.DIFFERENT, _DUPLICATE_STATUSES[evidence.lost_record])
+            return comparison
+        case RivalClaim(claim):
+            if not claim.content_hash:
+                return Comparison(Match.UNPROVEN, ORIGINAL_LOST)
+            return Comparison(Match.DIFFERENT, _DUPLICATE_STATUSES[Rival.TRANSACTION_ID])
+        case Referral():
+            return _follow_referral(evidence)
+        case _:
+            assert_never(evidence)
+
+
+def _apply_resolution(evidence: Evidence, comparison: Comparison) -> Comparison:
     if evidence.is_resolved_as_paid is None or not comparison.verdict.is_unverifiable:
         return comparison
-    if settled := _find_settled_status(lookup):
+    if settled := _find_settled_status(evidence.lookup):
         same = Comparison(Match.SAME, settled)
         return same if evidence.is_resolved_as_paid else _conclude_different(evidence)
     if evidence.is_resolved_as_paid:  # under another id, because this one has failed
         return _conclude_different(evidence)
     return _compare_with_rejection(evidence, RESOLVED_AS_UNPAID, has_same_amount=True)
+
+
+def _is_paid_under_other_id(evidence: Evidence, own_status: Verdict) -> bool:
+    """Return whether an operator has found a payment that the message's own id has not made."""
+    if evidence.lost_record is None or not evidence.is_resolved_as_paid:
+        return False
+    is_rejected = evidence.lost_record is LostRecord.ATTEMPT or own_status.status == REJECTED
+    return is_rejected or isinstance(evidence.lookup, Unused)
+
+
+def _follow_referral(referral: Referral) -> Comparison:
+    """The request means whichever payment has the id. Without one, only an operator can tell
+    whether the refused message was a separate payment or an altered resend.
+    """
+    lookup, is_paid = referral.lookup, referral.is_resolved_as_paid
+    if lookup is None:
+        if is_paid is None:
+            return Comparison(Match.UNPROVEN, _AWAITS_RESOLUTION)
+        return Comparison(Match.SAME, Verdict(SETTLED) if is_paid else RESOLVED_AS_UNPAID)
+    if settled := _find_settled_status(lookup):
+        return Comparison(Match.SAME, settled)
+    return compare_message(Evidence(lookup, is_own_transaction=True, is_resolved_as_paid=is_paid))
 
 
 def _compare_with_lookup(evidence: Evidence) -> Comparison:
@@ -246,10 +318,7 @@ def find_inquiry_status(
 ) -> Verdict | None:
     """Return the answer to a status request for an id, if it is not its stored message's status."""
     if defers_to_id(verdict) and not isinstance(lookup, Unused | MarkerUse):
-        evidence = Evidence(
-            lookup, is_own_transaction=True, is_resolved_as_paid=is_resolved_as_paid
-        )
-        return _find_settled_status(lookup) or compare_message(evidence).verdict
+        return compare_message(Referral(lookup, is_resolved_as_paid)).verdict
     return None
 
 
@@ -268,16 +337,6 @@ def correct_duplicate_status(evidence: Evidence, uses: OtherUses) -> Verdict | N
     return None if may_be_paid else NEITHER_PAID
 
 
-def resolve_duplicate_status(is_resolved_as_paid: bool | None) -> Verdict:
-    """Return the status of a message whose AM05 points to no transaction with its own id.
-
-    Only an operator can tell whether it was a separate payment or an altered resend.
-    """
-    if is_resolved_as_paid is None:
-        return _AWAITS_RESOLUTION
-    return Verdict(SETTLED) if is_resolved_as_paid else RESOLVED_AS_UNPAID
-
-
 def has_failed(lookup: Lookup) -> bool:
     """Return whether a transaction has used up an id without settling."""
     if isinstance(lookup, Remembered):
@@ -288,15 +347,21 @@ def has_failed(lookup: Lookup) -> bool:
 def _find_settled_status(lookup: Lookup) -> Verdict | None:
     if isinstance(lookup, Remembered) and lookup.is_settled:
         return Verdict(SETTLED)
-    return get_id_status(lookup) if is_settled_payment(lookup) else None
+    if isinstance(lookup, PaymentUse) and isinstance(lookup.outcome, Settlement):
+        return _build_settled_status(lookup.outcome)
+    return None
+
+
+def _build_settled_status(settlement: Settlement) -> Verdict:
+    return Verdict(SETTLED, settled_ms=settlement.time_ms, entry=settlement.entry)
 
 
 def _compare_with_settlement(
     evidence: Evidence, payment: PaymentUse, settlement: Settlement
 ) -> Comparison:
     """Apply the first test that is conclusive. Stronger evidence comes first."""
-    settled = Verdict(SETTLED, settled_ms=settlement.time_ms, entry=settlement.entry)
-    same, different = Comparison(Match.SAME, settled), _conclude_different(evidence)
+    same = Comparison(Match.SAME, _build_settled_status(settlement))
+    different = _conclude_different(evidence)
     if evidence.is_own_transaction:
         return same
     if is_same := _match_fingerprint(evidence):

@@ -17,9 +17,10 @@ from tallystick.services.iso.messages.payment_status import (
 from tallystick.services.iso.status.claims import Standing
 from tallystick.services.iso.status.comparison import (
     NEITHER_PAID,
+    ORIGINAL_LOST,
     RESOLVED_AS_UNPAID,
-    REUSED_TRANSACTION_ID,
     Evidence,
+    LostRecord,
     Match,
     Rival,
     compare_message,
@@ -34,13 +35,6 @@ from tallystick.services.iso.status.lookups import (
     is_settled_payment,
 )
 
-ORIGINAL_LOST: Final = Verdict(
-    PENDING,
-    None,
-    "Do not pay again: this TxId was used without a UETR. Resend that message.",
-    is_waiting=True,
-    is_unverifiable=True,
-)
 _AWAITS_HOLDER: Final = Verdict(PENDING, None, "An earlier message with this UETR is still open.")
 
 
@@ -146,11 +140,10 @@ def decide_next_step(facts: Facts) -> Step:
 
 def _decide_without_claim(evidence: Evidence) -> Step:
     """End a resolved message for which a claim is lost. A resolution never leads to a payment."""
-    is_paid = evidence.is_resolved_as_paid
+    verdict = compare_message(replace(evidence, lost_record=LostRecord.CLAIM)).verdict
     if isinstance(evidence.lookup, Unused):
-        return Refuse(REUSED_TRANSACTION_ID if is_paid else RESOLVED_AS_UNPAID)
-    verdict = compare_message(evidence).verdict
-    return Answer(REUSED_TRANSACTION_ID if is_paid and verdict.status == REJECTED else verdict)
+        return Refuse(verdict if evidence.is_resolved_as_paid else RESOLVED_AS_UNPAID)
+    return Answer(verdict)
 
 
 def _decide_with_id(facts: Facts) -> Step:

@@ -15,13 +15,13 @@ from tallystick.network.iso20022.messages import read
 from tallystick.network.iso20022.status_writer import parse_status
 from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX, derive_payment_id
 from tallystick.services.iso.messages.message_ids import derive_message_key
+from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.payment.books_progress import wait_for_ledger_height
 from tallystick.services.iso.payment.payment_lookup import find_outcome_for_used_id
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.payment.transaction_claims import TransactionClaims
 from tallystick.services.iso.reports.message_source import GatewayMessages
-from tallystick.services.iso.status.comparison import REUSED_UETR
 from tallystick.services.iso.status.lookups import Unavailable
 from tallystick.services.iso.status.markers import MissedDate
 from tallystick.services.iso.store import message_store
@@ -304,7 +304,8 @@ async def test_recorded_am05_is_corrected_only_if_no_account_has_paid(net, new_g
         inquiries = hub.gateway.worker._parts.inquiries
         ids = [derive_payment_id(CUSTOMER, uetr) for uetr in uetrs]
         assert await former.pay(net.account("bank-a"), "1.00", "EUR", id=ids[1])
-        await inquiries.ledger.refusals.record(dict.fromkeys(ids, REUSED_UETR), former.now_ms())
+        duplicates = dict.fromkeys(ids, Verdict("RJCT", "AM05"))
+        await inquiries.ledger.refusals.record(duplicates, former.now_ms())
         await wait_until_async(lambda: wait_for_ledger_height(inquiries.reporter.books, former))
         assert await hub.answers(*(payment_on(uetr, 0) for uetr in uetrs)) == ["RJCT AM05"] * 2
         assert b">NARR<" in await inquiries.build_status_report(unpaid, None)

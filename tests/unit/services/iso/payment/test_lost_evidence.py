@@ -6,12 +6,20 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from tallystick.network.proofs.uetr_ids import derive_attempt_id
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.inquiries.stored_statuses import StoredStatuses
 from tallystick.services.iso.messages.message_ids import derive_message_key
-from tallystick.services.iso.messages.payment_status import Verdict
+from tallystick.services.iso.messages.payment_status import Verdict, ledger_rejection_status
 from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
-from tallystick.services.iso.status.comparison import NEITHER_PAID, Evidence
+from tallystick.services.iso.status.comparison import (
+    NEITHER_PAID,
+    Evidence,
+    Match,
+    Referral,
+    RivalClaim,
+    compare_message,
+)
 from tallystick.services.iso.status.lookups import (
     MarkerUse,
     PaymentUse,
@@ -19,7 +27,7 @@ from tallystick.services.iso.status.lookups import (
     Unavailable,
     Unused,
 )
-from tallystick.services.iso.status.markers import MissedDate, Refusal
+from tallystick.services.iso.status.markers import Claim, MissedDate, Refusal
 from tallystick.services.iso.status.next_step import Facts, Refuse, decide_next_step
 from tallystick.services.iso.store.message_store import MessageRow
 from tests.unit.network.iso20022.samples import parse_single_message, sample_document
@@ -86,3 +94,28 @@ async def test_missed_attempt_after_a_lost_one_is_rejected_or_listed(date_marker
     result = await attempts.assign([(row, MESSAGE)], {row.number: MISSED_DATE})
     assert [status.reason for status in result.rejections.values()] == reasons
     assert result.unproven == ([] if reasons else [(row, MESSAGE)])
+
+
+@pytest.mark.parametrize(
+    ("evidence", "match", "status", "reason"),
+    [
+        (RivalClaim(Claim("", b"other content")), Match.DIFFERENT, "RJCT", "AM05"),
+        (RivalClaim(Claim("", b"")), Match.UNPROVEN, "PDNG", None),
+        (Referral(Remembered(True, ""), False), Match.SAME, "ACSC", None),
+        (Referral(LOST, None), Match.UNPROVEN, "PDNG", None),
+        (Referral(LOST, False), Match.SAME, "RJCT", "MS03"),
+        (Referral(Unavailable(""), True), Match.UNPROVEN, "PDNG", None),
+        (Referral(None, None), Match.UNPROVEN, "PDNG", None),
+        (Referral(None, True), Match.SAME, "ACSC", None),
+        (Referral(None, False), Match.SAME, "RJCT", "MS03"),
+    ],
+)
+def test_status_request_for_a_duplicate_is_final_only_with_evidence(
+    evidence, match, status, reason
+):
+    result = compare_message(evidence)
+    assert (result.match, result.verdict.status, result.verdict.reason) == (match, status, reason)
+
+
+def test_taken_id_alone_is_no_rejection():
+    assert not ledger_rejection_status(RejectReason.ID_TAKEN).is_final
