@@ -211,7 +211,9 @@ class PaymentAttempts:
             markers = await self._record_missed_value_dates(missed, holders)
             next_candidates = []
             for id_, row, message in candidates:
-                step = follow_attempt(id_, message, lookups[id_], markers.get(id_, Unused()))
+                step: bytes | Lookup = lookups[id_]
+                if id_ in missed:
+                    step = follow_attempt(id_, message, lookups[id_], markers[id_])
                 if isinstance(step, bytes):
                     next_candidates.append((step, row, message))
                 elif not isinstance(step, Unavailable | Foreign):
