@@ -14,6 +14,7 @@ from tallystick.contracts.aml.control_state import (
     ensure_counter_rings,
 )
 from tallystick.contracts.aml.counters import SLOT_MS, SPANS, get_column_index
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.control_records import CONTROLS_RECORD, ControlsRecord
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX, CUSTOMER_ACCOUNTS_MAX
 from tallystick.network.wire.transactions import Ruling
@@ -59,7 +60,7 @@ def test_running_totals_equal_payment_sums(steps: list[tuple[int, int]]) -> None
 
 
 def test_new_counter_excludes_earlier_payments_in_same_time_slot() -> None:
-    s, daily = Scenario(4), limit_row("sent_amount", 1_000, Period.DAY)
+    s, daily = Scenario(NEWEST), limit_row("sent_amount", 1_000, Period.DAY)
     s.skip_to((s.now_ms // SLOT_MS + 1) * SLOT_MS)
     s.expect(s.set_limits(s.compliance, daily), s.transfer(s.alice, s.bob, 80))
     s.expect(s.set_limits(s.compliance, daily, limit_row("sent_amount", 100, Period.MONTH)))
@@ -68,7 +69,7 @@ def test_new_counter_excludes_earlier_payments_in_same_time_slot() -> None:
 
 
 def test_declined_split_payment_does_not_affect_payee_counter() -> None:
-    s = Scenario(5)
+    s = Scenario(NEWEST)
     daily = limit_row("received_amount", 10, Period.DAY, per_customer=True)
     monthly = limit_row("received_amount", 10, Period.MONTH, per_customer=True)
     s.expect(
@@ -81,7 +82,7 @@ def test_declined_split_payment_does_not_affect_payee_counter() -> None:
 
 
 def test_linked_account_is_included_in_counter_started_in_same_block() -> None:
-    s = Scenario(4)
+    s = Scenario(NEWEST)
     first, second = sorted((s.alice, s.savings))
     s.expect(s.link(s.alder, 1, first, second))
     shared = limit_row("sent_amount", 100, Period.DAY, per_customer=True)
@@ -114,7 +115,7 @@ def test_reserved_payments_count_in_daily_total_for_25_hours() -> None:
 
 
 def test_counter_without_limit_uses_current_time_slot() -> None:
-    s = Scenario(4)
+    s = Scenario(NEWEST)
     rows = (
         limit_row("sent_amount", 100, Period.HOUR),
         limit_row("received_amount", 100, Period.HOUR),
@@ -132,7 +133,7 @@ def test_counter_without_limit_uses_current_time_slot() -> None:
 
 @pytest.mark.parametrize("has_rows", [False, True])
 def test_abandoned_block_does_not_affect_later_decisions(has_rows: bool) -> None:
-    s = Scenario(5)
+    s = Scenario(NEWEST)
     rows = [limit_row("sent_amount", 100, Period.DAY)] if has_rows else []
     s.expect(
         s.set_limits(s.compliance, *rows), (s.authorize(s.alice, s.bob, 5), "AWAITING_CAPTURE")
@@ -160,7 +161,7 @@ def fork_scenario(s: Scenario) -> Scenario:
 def test_customer_balance_cap_reads_only_payment_accounts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    s = Scenario(4)
+    s = Scenario(NEWEST)
     others = s.open(*[s.alder] * (CUSTOMER_ACCOUNTS_MAX - 2))
     cap = limit_row("balance", 2 * FUNDS_MINOR + 5, per_customer=True)
     s.expect(s.link(s.alder, 1, s.alice, s.savings, *others), s.set_limits(s.compliance, cap))
@@ -178,7 +179,7 @@ def test_customer_balance_cap_reads_only_payment_accounts(
 
 
 def test_customer_at_cap_can_pay_own_accounts() -> None:
-    s, cap = Scenario(5), limit_row("balance", 2 * FUNDS_MINOR, per_customer=True)
+    s, cap = Scenario(NEWEST), limit_row("balance", 2 * FUNDS_MINOR, per_customer=True)
     s.expect(s.link(s.alder, 1, s.alice, s.savings, s.blocked), s.set_limits(s.compliance, cap))
     authorization = s.authorize(s.alice, s.savings, 7)
     s.expect(s.split(s.alice, (s.savings, 1), (s.blocked, 1)), (authorization, "AWAITING_CAPTURE"))
@@ -193,7 +194,7 @@ def test_customer_at_cap_can_pay_own_accounts() -> None:
 def test_linking_account_in_same_block_as_capture_preserves_customer_total(
     linked_before: tuple[str, ...],
 ) -> None:
-    s = Scenario(5)
+    s = Scenario(NEWEST)
     authorization = s.authorize(s.alice, s.blocked, 7)
     links = [s.link(s.alder, 1, getattr(s, account_name)) for account_name in linked_before]
     s.expect((authorization, "AWAITING_CAPTURE"), *links)
@@ -205,7 +206,7 @@ def test_linking_account_in_same_block_as_capture_preserves_customer_total(
 
 
 def test_customer_total_tracks_holds_seizures_and_deals() -> None:
-    s = Scenario(5)
+    s = Scenario(NEWEST)
     s.expect(s.link(s.alder, 1, s.alice), s.restrict(s.alder, s.alice, RestrictionFlag.REVIEW))
     released, denied = s.payment(s.alice, s.bob, 1), s.payment(s.alice, s.bob, 2)
     s.expect((released, "A_PERSON_DECIDES"), (denied, "A_PERSON_DECIDES"))

@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tallystick.contracts.aml.rule_outcome import HOLD, REJECT
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire.transactions import Redeem, Ruling, Transaction
 from tallystick.network.wire.transactions.controls import Period
 from tests.ledger_actions import limit_row
@@ -72,7 +73,7 @@ def total_received(s: Scenario) -> int:
 @settings(max_examples=12, deadline=None)
 @given(attempts=ATTEMPTS)
 def test_customer_limit_holds_for_every_payment_method(limited: str, attempts: list[Any]) -> None:
-    s = Scenario(5)
+    s = Scenario(NEWEST)
     cap = limit_row(limited, 1_000, Period.MONTH, per_customer=True)
     s.expect(
         s.link(s.alder, 1, s.alice, s.savings),
@@ -97,7 +98,7 @@ def test_customer_limit_holds_for_every_payment_method(limited: str, attempts: l
 
 @pytest.mark.parametrize("way", PAYMENT_METHODS)
 def test_every_payment_method_works_up_to_limit(way: str) -> None:
-    s = Scenario(5)
+    s = Scenario(NEWEST)
     s.expect(s.set_limits(s.compliance, limit_row("sent_amount", 1_000, Period.DAY)))
     for amount in (600, 401, 400):
         for step in filter(None, PAYMENT_METHODS[way](s, s.alice, amount)):
@@ -107,7 +108,7 @@ def test_every_payment_method_works_up_to_limit(way: str) -> None:
 
 @pytest.mark.parametrize("way", PAYMENT_METHODS)
 def test_denied_payment_cannot_be_resent_without_review(way: str) -> None:
-    s = Scenario(5)
+    s = Scenario(NEWEST)
     s.expect(
         s.set_limits(s.compliance, limit_row("sent_amount", 100, action=HOLD)),
         (denied := s.payment(s.alice, s.bob, 101), HELD),
@@ -131,7 +132,7 @@ FREEZES: dict[str, Callable[[Scenario], Transaction]] = {
 @pytest.mark.parametrize("freeze", FREEZES)
 @pytest.mark.parametrize("way", PAYMENT_METHODS)
 def test_freeze_blocks_payments_completed_afterwards(way: str, freeze: str) -> None:
-    s = Scenario(5)
+    s = Scenario(NEWEST)
     reviews = [s.restrict(s.reviewer, s.alice, REVIEW)] if way in {"payment", "held split"} else []
     s.expect(s.link(s.alder, 1, s.alice, s.savings), *reviews)
     start, finish = PAYMENT_METHODS[way](s, s.alice, 100)
@@ -145,7 +146,7 @@ def test_freeze_blocks_payments_completed_afterwards(way: str, freeze: str) -> N
 
 @pytest.mark.parametrize("way", ["authorization", "first side"])
 def test_review_restriction_blocks_earlier_reservations(way: str) -> None:
-    s = Scenario(5)
+    s = Scenario(NEWEST)
     start, finish = PAYMENT_METHODS[way](s, s.alice, 100)
     assert finish is not None
     assert s.run(start, s.restrict(s.reviewer, s.alice, REVIEW), finish)[2] == "DECLINED"
@@ -153,7 +154,7 @@ def test_review_restriction_blocks_earlier_reservations(way: str) -> None:
 
 
 def test_account_in_unlimited_tier_counts_toward_customer_limit() -> None:
-    s = Scenario(4)
+    s = Scenario(NEWEST)
     s.expect(
         s.set_limits(
             s.compliance, limit_row("sent_amount", 100, Period.DAY, REJECT, per_customer=True)
@@ -166,7 +167,7 @@ def test_account_in_unlimited_tier_counts_toward_customer_limit() -> None:
 
 
 def test_unsettled_payments_do_not_consume_payee_limit() -> None:
-    s = Scenario(5)
+    s = Scenario(NEWEST)
     s.expect(
         s.set_limits(s.birch, limit_row("received_count", 1, Period.DAY), holder=s.bob),
         s.restrict(s.alder, s.savings, CLOSED),
@@ -179,7 +180,7 @@ def test_unsettled_payments_do_not_consume_payee_limit() -> None:
 
 @pytest.mark.parametrize("flag", [REVIEW, NO_DEBITS, CLOSED])
 def test_frozen_issuer_cannot_issue_or_redeem(flag: int) -> None:
-    s = Scenario(5)
+    s = Scenario(NEWEST)
 
     def try_issue_and_redeem() -> list[str]:
         redeem = s.sign(Redeem, s.birch, asset="JPY", amount_minor=1)
@@ -192,7 +193,7 @@ def test_frozen_issuer_cannot_issue_or_redeem(flag: int) -> None:
 
 
 def test_blocked_amount_stops_redemption_but_not_issuance() -> None:
-    s = Scenario(5)
+    s = Scenario(NEWEST)
     s.expect(
         s.issue(s.central, 5),
         s.restrict(s.authority, s.central, BLOCK, order=1, amount_minor=5),

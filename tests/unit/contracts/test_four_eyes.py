@@ -2,6 +2,7 @@
 
 import pytest
 
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.governance_records import AUTHOR_NOTICE_MS
 from tallystick.network.wire.transactions import NO_ACCOUNT, Transaction
 from tests.ledger_actions import limit_row
@@ -13,7 +14,7 @@ MISSING = "ENDORSEMENT_MISSING"
 class LimitOwner:
     """Alder Bank or the network, with a limit author and another account that root controls."""
 
-    def __init__(self, for_bank: bool, level: int = 4) -> None:
+    def __init__(self, for_bank: bool, level: int = NEWEST) -> None:
         self.s = s = Scenario(level)
         self.for_bank, self.root = for_bank, s.alder if for_bank else s.governor
         self.author, self.puppet = s.open(self.root, self.root, first_key=80)
@@ -90,8 +91,13 @@ def test_rule_author_can_rotate_own_keys_without_notice_period(owner: LimitOwner
     assert owner.change(owner.author) == "SETTLED"
 
 
-@pytest.mark.parametrize("way", ["reassign", "rekey successor", "rekey outgoing"])
-def test_further_change_restarts_notice_period(owner: LimitOwner, way: str) -> None:
+@pytest.mark.parametrize("for_bank", [True, False], ids=["bank", "network"])
+@pytest.mark.parametrize(
+    ("way", "level"), [("reassign", NEWEST), ("rekey successor", NEWEST), ("rekey outgoing", 6)]
+)
+def test_further_change_restarts_notice_period(for_bank: bool, way: str, level: int) -> None:
+    """From level 7, replacing the outgoing author's keys does not restart the period."""
+    owner = LimitOwner(for_bank, level)
     s, since_ms = owner.s, owner.s.now_ms
     s.expect(owner.assign_author(owner.puppet))
     owner.advance_time(since_ms, AUTHOR_NOTICE_MS - 5_000)

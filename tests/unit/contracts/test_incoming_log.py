@@ -3,6 +3,7 @@
 import pytest
 
 from tallystick.contracts.aml.rule_outcome import REJECT, REPORT
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.incoming_findings import (
     INCOMING_HEAD,
     INCOMING_HEAD_KEY,
@@ -26,7 +27,7 @@ def read_latest_batch(s: Scenario) -> IncomingBatch:
 
 
 def test_incoming_log_has_findings_for_all_credit_types() -> None:
-    s = Scenario(4)
+    s = Scenario(NEWEST)
     s.expect(
         s.restrict(s.alder, s.savings, REVIEW), (held := s.payment(s.savings, s.bob, 99), HELD)
     )
@@ -99,7 +100,7 @@ def test_payee_that_refuses_payment_learns_nothing_about_payer(payer_state) -> N
 
 def test_report_only_finding_is_hidden_from_payer_bank() -> None:
     def get_payer_bank_view(threshold: int) -> tuple[object, ...]:
-        s = Scenario(4)
+        s = Scenario(NEWEST)
         s.expect(
             s.set_limits(
                 s.birch, limit_row("received_amount", threshold, action=REPORT), for_bank=True

@@ -1,4 +1,4 @@
-"""Plants faults in the contracts of levels 4 and 5, and checks that an invariant halts the node."""
+"""Plants faults in holds, instructions and deals, and checks that an invariant halts the node."""
 
 from typing import Any
 
@@ -8,6 +8,7 @@ from tallystick.common.errors import InvariantError
 from tallystick.contracts import deals, instructions, pending
 from tallystick.contracts.aml.control_state import ControlState
 from tallystick.contracts.aml.controls import Credit
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.contracts.state import WorkingSet
 from tallystick.network.wire.transactions import Transaction
 from tests.vectors.levels.controls import REVIEW
@@ -22,7 +23,7 @@ def assert_halts(s: Scenario, message: str, *transactions: Transaction) -> None:
 
 @pytest.mark.parametrize("step", ["hold", "authorize", "capture", "both in one block"])
 def test_wrong_reserved_total_halts_execution(monkeypatch: pytest.MonkeyPatch, step: str) -> None:
-    s, reserve = Scenario(5), ControlState.reserve
+    s, reserve = Scenario(NEWEST), ControlState.reserve
     earlier, later = s.authorize(s.alice, s.bob, 5), s.authorize(s.alice, s.bob, 6)
     s.expect((earlier, AUTHORIZED), s.restrict(s.alder, s.savings, REVIEW))
     monkeypatch.setattr(
@@ -38,7 +39,7 @@ def test_wrong_reserved_total_halts_execution(monkeypatch: pytest.MonkeyPatch, s
 
 
 def test_lost_or_misdirected_payment_leg_halts_execution(monkeypatch: pytest.MonkeyPatch) -> None:
-    s, deliver = Scenario(5), pending.deliver_credit
+    s, deliver = Scenario(NEWEST), pending.deliver_credit
 
     def deliver_only_to_bob(working: WorkingSet, credit: Any) -> None:
         if credit.creditor == s.bob:
@@ -57,7 +58,7 @@ def test_lost_or_misdirected_payment_leg_halts_execution(monkeypatch: pytest.Mon
 
 
 def test_settling_only_one_side_of_deal_halts_execution(monkeypatch: pytest.MonkeyPatch) -> None:
-    s = Scenario(5)
+    s = Scenario(NEWEST)
     terms = 1, [s.leg(s.alice, s.bob, 100), s.leg(s.bob, s.alice, 1, "JPY")], s.now_ms + DAY_MS
     s.expect((s.commit(s.alice, *terms), COMMITTED))
     monkeypatch.setattr(deals, "settle_first_side", lambda *_: None)
@@ -68,7 +69,7 @@ def test_settling_only_one_side_of_deal_halts_execution(monkeypatch: pytest.Monk
 def test_missing_or_duplicate_final_outcome_halts_execution(
     monkeypatch: pytest.MonkeyPatch, times: int
 ) -> None:
-    s, settle = Scenario(5), pending.settle
+    s, settle = Scenario(NEWEST), pending.settle
     authorizations = [s.authorize(s.alice, s.bob, 5) for _ in range(2)]
     s.expect(*((authorization, AUTHORIZED) for authorization in authorizations))
 
@@ -85,6 +86,6 @@ def test_missing_or_duplicate_final_outcome_halts_execution(
 def test_debit_funded_only_later_in_block_halts_execution(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    s = Scenario(5)
+    s = Scenario(NEWEST)
     monkeypatch.setattr(instructions.Clearance, "get_reject_reason", lambda *_: None)
     assert_halts(s, "overdraws", s.split(s.carol, (s.alice, 5)), s.transfer(s.bob, s.carol, 5))

@@ -89,7 +89,7 @@ def test_every_limit_measure_has_test_case_and_protocol_level() -> None:
 def test_limit_triggers_only_above_threshold(
     name: str, table: MeasureCase, action: int, above: bool
 ) -> None:
-    s, measure, value = Scenario(4), MEASURES_BY_NAME[name], table.highest_allowed + above
+    s, measure, value = Scenario(NEWEST), MEASURES_BY_NAME[name], table.highest_allowed + above
     s.expect(s.set_limits(s.compliance, limit_row(name, table.threshold, table.period, action)))
     *earlier, last = s.run(*table.drive(s, value))
     assert (set(earlier) <= {"SETTLED"}, last) == (True, RESULTS[action if above else ALLOW])
@@ -121,7 +121,7 @@ def test_limit_triggers_only_above_threshold(
 def test_payment_drops_out_of_total_within_one_bucket_after_period_ends(
     name: str, period: Period, length_ms: int, bucket_ms: int, late_in_bucket: bool
 ) -> None:
-    s = Scenario(4)
+    s = Scenario(NEWEST)
     start_ms = (s.now_ms // DAY_MS + 1) * DAY_MS
     s.skip_to(start_ms + late_in_bucket * (bucket_ms - 1))
     s.expect(
@@ -139,7 +139,7 @@ def test_payment_drops_out_of_total_within_one_bucket_after_period_ends(
 def test_missing_attestation_triggers_configured_fallback_action(
     name: str, if_missing: int
 ) -> None:
-    s = Scenario(4)
+    s = Scenario(NEWEST)
     s.expect(
         s.set_limits(s.compliance, limit_row(name, CASES[name][0].threshold, if_missing=if_missing))
     )
@@ -157,7 +157,7 @@ def test_missing_attestation_triggers_configured_fallback_action(
 
 
 def test_threshold_change_keeps_running_total() -> None:
-    s = Scenario(4)
+    s = Scenario(NEWEST)
     s.expect(
         s.set_limits(s.compliance, limit_row("sent_amount", 100, Period.DAY)),
         s.transfer(s.alice, s.bob, 80),
@@ -178,7 +178,7 @@ def list_rings(s: Scenario, account: bytes) -> list[Ring]:
 
 
 def test_new_period_starts_with_zero_total_and_records_start_time() -> None:
-    s = Scenario(4)
+    s = Scenario(NEWEST)
     s.expect(s.transfer(s.alice, s.bob, 80))
     since_ms = s.now_ms
     s.expect(
@@ -189,14 +189,14 @@ def test_new_period_starts_with_zero_total_and_records_start_time() -> None:
 
 
 def test_total_keeps_accumulating_while_limit_is_inactive() -> None:
-    s, weekly = Scenario(4), limit_row("sent_amount", 100, Period.WEEK)
+    s, weekly = Scenario(NEWEST), limit_row("sent_amount", 100, Period.WEEK)
     s.expect(s.set_limits(s.compliance, weekly), s.transfer(s.alice, s.bob, 60))
     s.expect(s.set_tier(s.alice, 3), s.transfer(s.alice, s.bob, 40))
     s.expect(s.set_tier(s.alice, 2), (s.transfer(s.alice, s.bob, 1), "DECLINED"))
 
 
 def test_totals_saturate_instead_of_overflowing() -> None:
-    s, largest = Scenario(4), 2**63 - 1
+    s, largest = Scenario(NEWEST), 2**63 - 1
     rows = (
         limit_row("sent_amount", largest, Period.DAY),
         limit_row("sent_amount", 0, Period.HOUR, REPORT),
@@ -210,7 +210,7 @@ def test_totals_saturate_instead_of_overflowing() -> None:
 
 
 def test_account_record_size_is_bounded() -> None:
-    s, sizes = Scenario(4), []
+    s, sizes = Scenario(NEWEST), []
     rows = [
         limit_row("sent_count", 99, period) for period in (Period.HOUR, Period.DAY, Period.MONTH)
     ]

@@ -26,7 +26,7 @@ HOLDS = 30
 
 @pytest.fixture(scope="module")
 def gateway(tmp_path_factory):
-    with open_receiving_bank(tmp_path_factory.mktemp("crowded"), level=10) as gateway:
+    with open_receiving_bank(tmp_path_factory.mktemp("crowded")) as gateway:
         yield gateway
 
 

@@ -25,7 +25,7 @@ from tests.unit.services.books.web.held_credits import hold_back, seize
 @pytest.fixture(scope="module")
 def gateway(tmp_path_factory):
     """Alder Bank issues USD, and its issuer's account has another withdrawal's money."""
-    with open_receiving_bank(tmp_path_factory.mktemp("withdrawals"), level=10) as gateway:
+    with open_receiving_bank(tmp_path_factory.mktemp("withdrawals")) as gateway:
         scenario, ledger = gateway.scenario, gateway.ledger
         gateway.issuer = ledger.open(ALDER)
         ledger.seal(ledger.make_issue(gateway.issuer, 100_00))
