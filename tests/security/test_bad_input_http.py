@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 from msgspec import msgpack
 
-from localnet.waiting import TIMEOUT_S
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.receipts import BUNDLE
 from tallystick.network.wire.errors import Refused
@@ -523,8 +523,7 @@ def test_pending_requests_are_limited_per_principal(
         ]
         for thread in threads:
             thread.start()
-        while len(harness.node.submissions) < 2:
-            threading.Event().wait(0.001)
+        wait_until(lambda: len(harness.node.submissions) >= 2)
         third = harness.edge.submit(token, signed_transfer(OWN, OTHER, 720))
         harness.node.block_event.set()
         for thread in threads:

@@ -2,12 +2,12 @@
 fakes.
 """
 
-import threading
 from collections.abc import Iterator
 
 import pytest
 from msgspec import msgpack
 
+from localnet.waiting import wait_until
 from tallystick.network.proofs.json_format import receipt_from_document
 from tallystick.network.proofs.receipts import BUNDLE, build_receipt
 from tallystick.network.proofs.verifier import verify_receipt
@@ -91,13 +91,12 @@ def test_observer_matches_validator_and_is_read_only(network: RealNetwork) -> No
     validator_status = network.edge.call(
         "GET", "/v1/status", token=network.token("regulator")
     ).document
-    status = edge.call("GET", "/v1/status", token=network.token("regulator")).document
-    pause = threading.Event()
-    for _ in range(6_000):
-        if status["height"] >= validator_status["height"]:
-            break
-        pause.wait(0.02)
+
+    def fetch_current_status() -> dict | None:
         status = edge.call("GET", "/v1/status", token=network.token("regulator")).document
+        return status if status["height"] >= validator_status["height"] else None
+
+    status = wait_until(fetch_current_status, "the observer is behind")
     assert status["role"] == "observer"
     assert status["audit"]["blocks_executed"] == status["height"] >= validator_status["height"]
     assert status["audit"]["divergence"] is None

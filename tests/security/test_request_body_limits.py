@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from localnet.waiting import TIMEOUT_S
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.node.api.submission import JSON, MSGPACK
 from tallystick.server import bounds
 from tests.security.api_harness import OTHER, OWN, NodeApiHarness, signed_transfer
@@ -70,17 +70,14 @@ def test_incomplete_bodies_are_limited_per_principal(
         start_incomplete_submission(validator, greedy_token, framing)
         for _ in range(CONCURRENT_BODIES_MAX + 1)
     ]
-    while not (refused := collect_responses(connections)):
-        threading.Event().wait(0.001)
+    refused = wait_until(lambda: collect_responses(connections), "no submission was refused")
     # Another principal is still served. The greedy one is served again once the node sees its
     # connections close.
     assert validator.edge.submit(other_token, signed_transfer(OTHER, OWN, 5)).status == 200
     assert refused + collect_responses(connections) == [b"HTTP/1.1 429"], "the others are read on"
     for connection in connections:
         connection.close()
-    while (reply := validator.edge.post(b"{}", greedy_token)).status == 429:
-        threading.Event().wait(0.001)
-    assert reply.status == 400
+    wait_until(lambda: validator.edge.post(b"{}", greedy_token).status == 400, "still refused")
 
 
 def test_bodies_awaiting_response_count_towards_limit(validator: NodeApiHarness) -> None:
@@ -99,8 +96,7 @@ def test_bodies_awaiting_response_count_towards_limit(validator: NodeApiHarness)
     ]
     for thread in threads:
         thread.start()
-    while len(validator.node.submissions) < CONCURRENT_BODIES_MAX:
-        threading.Event().wait(0.001)
+    wait_until(lambda: len(validator.node.submissions) >= CONCURRENT_BODIES_MAX)
     extra_connection = start_incomplete_submission(validator, greedy_token)
     try:
         assert extra_connection.recv(12) == b"HTTP/1.1 429"

@@ -10,7 +10,7 @@ from tests.tidy.repository import ROOT, list_tracked_files
 
 CHECKED_FOLDERS = ("tests/", "scripts/localnet/")
 WAITING_MODULE = "scripts/localnet/waiting.py"
-MAY_WAIT = re.compile(r"sleep\(|wait_until|wait_for\(|eventually|asyncio\.timeout\(")
+MAY_WAIT = re.compile(r"sleep\(|\.wait\(|wait_until|wait_for\(|eventually|asyncio\.timeout\(")
 GENERAL_NAME = re.compile(r"_?(wait_until(_true|_async)?|wait_for|(assert_)?eventually)")
 TIMEOUTS = {
     "wait_until": (2, 0),
@@ -46,8 +46,13 @@ def find_own_waits(source: str) -> list[tuple[int, str]]:
 
 
 def iter_sleeps(loop: ast.AST) -> Iterator[ast.Call]:
-    """Yield the loop's sleeps, except those that only yield to other tasks."""
+    """Yield the loop's sleeps, except those that only yield to other tasks. A timed `wait` whose
+    result is ignored is a sleep too.
+    """
     for node in ast.walk(loop):
+        match node:
+            case ast.Expr(ast.Call(ast.Attribute(attr="wait"), [ast.Constant()]) as call):
+                yield call
         is_sleep = isinstance(node, ast.Call) and get_name(node).split(".")[-1] == "sleep"
         if is_sleep and not ast.unparse(node).endswith("sleep(0)"):
             yield node
@@ -91,6 +96,8 @@ def test_no_test_has_its_own_way_to_wait() -> None:
         ("for _ in range(9):\n    await asyncio.sleep(1)  # noqa: ASYNC110", 1),
         ("while True:\n    time.sleep(0.1)  # paces the load", 0),
         ("while True:\n    await asyncio.sleep(0)", 0),
+        ("while not done():\n    threading.Event().wait(0.1)", 1),
+        ("while not stop.wait(0.5):\n    pay()", 0),
         ("async def eventually(condition): ...", 1),
         ("wait_until(done, 'not done', 5)", 1),
         ("wait_until(done, timeout_s=2 * TIMEOUT_S)", 0),
