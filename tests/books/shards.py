@@ -19,7 +19,7 @@ SHARD_BANKS: Final = {"west": (ALDER,), "east": (BIRCH,), "north": (CENTRAL, CED
 @cache
 def shared_mixed_scenario() -> QueueScenario:
     """Return the shared network. Callers must not add blocks to it."""
-    return build_mixed_scenario(level=6)
+    return build_mixed_scenario()
 
 
 def build_mixed_scenario(level: int = NEWEST) -> QueueScenario:
