@@ -9,12 +9,11 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, TypeAlias
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.network.proofs.json_format import receipt_from_bytes
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import genesis_from_json
-
-TIMEOUT_S = 840
 
 ShortResult: TypeAlias = str | list[Any]
 """A short result: a refusal code, or [verified, name of the last check, its message]."""
@@ -36,7 +35,7 @@ class JsVerifier:
             input="\n".join(request_lines),
             capture_output=True,
             text=True,
-            timeout=TIMEOUT_S,
+            timeout=7 * TIMEOUT_S,
             check=False,
         )
         assert process.returncode == 0, process.stderr[-2000:]

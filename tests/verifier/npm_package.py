@@ -7,6 +7,7 @@ import pytest
 
 import javascript
 import verifier
+from localnet.waiting import TIMEOUT_S
 
 CALLS_SCRIPT = """
 import { open, verdictOf } from "tallystick";
@@ -25,7 +26,7 @@ console.log(JSON.stringify(said, (_, value) => (typeof value === "bigint" ? Numb
 
 def run_command(*args: str, folder: Path) -> str:
     result = subprocess.run(
-        args, cwd=folder, capture_output=True, text=True, timeout=240, check=False
+        args, cwd=folder, capture_output=True, text=True, timeout=2 * TIMEOUT_S, check=False
     )
     assert result.returncode == 0, result.stderr[-2000:]
     return result.stdout

@@ -14,6 +14,7 @@ import msgspec
 import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Page, Request, expect, sync_playwright
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.network.proofs.state_proof import NO_BLIND, StateProof, bucket_hash, leaf_hash
 from tallystick.network.proofs.state_records import ProvenRecord, record_to_bytes
 from tallystick.network.wire.money import format_amount
@@ -29,7 +30,7 @@ from tests.verifier.published import (
 from vectors.examples import ExampleNetwork
 from vectors.non_inclusion import make_block_proof
 
-expect.set_options(timeout=60_000)
+expect.set_options(timeout=1_000 * TIMEOUT_S)
 
 DROP_SCRIPT = """async ([selector, name, base64]) => {
   const bytes = Uint8Array.from(atob(base64), (letter) => letter.charCodeAt(0));

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from localnet.waiting import wait_until
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick import BlockingWallet, Settled, Timeouts, Wallet
 from tallystick.__main__ import app
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
@@ -89,7 +89,7 @@ class FoundedNetwork(NetworkRunner):
 
     def issue(self, wallet: BlockingWallet, id_: str) -> None:
         """Settle a transaction with an idempotency key, and wait until the books have it."""
-        outcome = wallet.issue(wallet.wallet.account, "1.00", "USD", id=id_, timeout_s=120)
+        outcome = wallet.issue(wallet.wallet.account, "1.00", "USD", id=id_, timeout_s=TIMEOUT_S)
         assert isinstance(outcome, Settled)
         wait_until(lambda: is_indexed(wallet, outcome), f"the books never indexed {id_}")
 

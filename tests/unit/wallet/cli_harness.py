@@ -87,7 +87,7 @@ class CliHarness:
     def close(self) -> None:
         self.stop_node()
         self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join(5)
+        self._thread.join(TIMEOUT_S)
 
     def run(self, *args: str, input: str | None = None) -> Result:  # noqa: A002
         env = {"TALLYSTICK_NETWORK": str(self.folder), "TALLYSTICK_AS": "bank-a", "COLUMNS": "200"}

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from localnet.waiting import wait_until
+from localnet.waiting import TIMEOUT_S, wait_until
 from servers import softhsm
 from tallystick import open_signer
 from tallystick.common.errors import OperationalError
@@ -132,7 +132,7 @@ def test_signing_and_storage_keys_recover_from_any_session_error(device):
 
 
 def test_other_threads_run_while_the_module_finalizes(device):
-    signer = open_signer(device.uri, timeout_s=60)
+    signer = open_signer(device.uri, timeout_s=TIMEOUT_S)
     device["session_error"], device["finalize_stage"] = DEVICE_ERROR, 1
     with ThreadPoolExecutor(1) as executor:
         signature = executor.submit(signer.sign, DIGEST)

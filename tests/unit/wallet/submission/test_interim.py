@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
@@ -85,7 +86,7 @@ async def test_resolve_returns_interim_outcome_unless_given_transaction(
     fake_cluster.ledger.receipts.clear()
     fake_cluster.ledger.add_block([fake_cluster.submitted[0]])
     final_outcome = await wallet.resolve(
-        wallet.account, "INV-1", transaction=transaction, timeout_s=5.0
+        wallet.account, "INV-1", transaction=transaction, timeout_s=TIMEOUT_S
     )
     assert isinstance(final_outcome, Settled)
 
