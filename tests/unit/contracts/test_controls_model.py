@@ -1,4 +1,4 @@
-"""Compares level 4 with a plain, independent model that keeps every payment."""
+"""Compares the AML controls with a plain, independent model that keeps every payment."""
 
 from collections import Counter
 from dataclasses import dataclass, field
@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire.transactions import Payment, Ruling, Transaction
 from tests.ledger_actions import limit_row
 from tests.vectors.levels.scenario import DAY_MS, FUNDS_MINOR, Scenario, outcome_label
@@ -132,7 +133,7 @@ class ModelRunner:
     def __init__(
         self, network: list[Limit], bank: list[Limit], account_limits: list[Limit]
     ) -> None:
-        self.s = s = Scenario(4)
+        self.s = s = Scenario(NEWEST)
         self.names = (s.alice, s.savings, s.blocked, s.bob)
         limits = {account_id: [*network, *bank] for account_id in self.names} | {
             s.bob: list(network)

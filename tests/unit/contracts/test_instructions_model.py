@@ -1,4 +1,4 @@
-"""Compares level 5 with a plain double-entry model that shares no code with the ledger."""
+"""Compares instructions with a plain double-entry model that shares no code with the ledger."""
 
 from collections import Counter
 from dataclasses import dataclass
@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire.transactions import Instruction, Leg, Transaction
 from tests.vectors.levels.controls import NO_DEBITS
 from tests.vectors.levels.instructions import AUTHORIZED, CANCEL, CAPTURE, COMMITTED, DENY, VOID
@@ -31,7 +32,7 @@ class DoubleEntryModel:
     """Keeps the books, and builds for each operation the transaction and its expected outcome."""
 
     def __init__(self) -> None:
-        self.s = s = Scenario(5)
+        self.s = s = Scenario(NEWEST)
         self.names = (s.alice, s.savings, s.bob)
         holdings = [(account, asset) for account in self.names for asset in ("EUR", "JPY")]
         self.books: Counter[BookAccount] = Counter(
@@ -229,9 +230,12 @@ def test_ledger_balances_match_double_entry_model(examples: int) -> None:
         model = DoubleEntryModel()
         for wait_ms, operations in blocks:
             model.block(wait_ms, operations)
-        while model.s.record(b"due") is not None:
-            model.block(DAY_MS if model.pending else DAY_MS // 2, [])
+        for _ in range(30):
+            if model.pending:
+                model.block(DAY_MS, [])
         assert not model.pending
+        model.block(3 * DAY_MS, [])  # an ended instruction's record still reserves its id
+        model.s.sweep()
         assert not [
             key
             for key in model.s.builder.ledger.records
