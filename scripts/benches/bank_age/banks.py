@@ -14,6 +14,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from sqlalchemy.exc import DBAPIError
+
 from benches.bank_age.population import AGED, FORMER_PEER, PEER
 from benches.bank_age.stores import run_on_stores
 from benches.ledger_age.usage import Usage, kill_process_tree, measure_command, read_tree_memory_mb
@@ -225,7 +227,7 @@ def follow_ledger(party: Party) -> int:
             partial(is_current, books),
             "the books are behind",
             4 * COMMAND_TIMEOUT_S,
-            ignoring=(OperationalError, Refused),
+            ignoring=(OperationalError, Refused, DBAPIError),  # new books have no tables yet
             interval_s=POLL_S,
         )
 

@@ -15,6 +15,7 @@ from benches.runner import Result
 from localnet.hub_messages import Order
 from localnet.production import CENTRAL_BANK
 from tallystick.deploy.bank.layout import BankFolder
+from tallystick.deploy.bank.services import FRAUD
 from tallystick.deploy.sandbox.founding import LIST_FILE, OFFICERS
 from tallystick.deploy.settings_edits import apply_edits
 from tallystick.services.books.statements.historical_proofs.jobs import add_proof_job
@@ -53,7 +54,6 @@ def list_scans(bank: Bank, day: date) -> dict[str, str]:
         "iso report": f"--account={bank.account} --day={day} --kind=camt.052 {BOOKS_CONFIG}",
         "account statement": f"{day} {bank.account} --out=statement.csv {_OFFICER}",
         "personal-data repair": BOOKS_CONFIG,
-        "personal-data maintain": f"--dry-run {BOOKS_CONFIG}",
         "cases verify-log": f"{AGED} {BOOKS_CONFIG}",
         "fraud replay": _FRAUD_CONFIG,
         "fraud rules backtest": f"fraud/monitoring-rules.toml {_FRAUD_CONFIG}",
@@ -65,10 +65,12 @@ def train_model(bank: Bank) -> Usage:
     """Train on the bank's payments, and on a small synthetic town that supplies the fraud."""
     keystore, config = bank.locate_keystore(OFFICERS[0]), bank.layout.fraud_config
     edits = {"people": {"author": load_signer(keystore).key.hex()}}
-    (copy := config.with_stem("training")).write_text(apply_edits(config.read_text(), edits))
+    config.write_text(apply_edits(config.read_text(), edits))
+    bank.stop([FRAUD])  # it must know the author to verify the models' log
+    bank.start([FRAUD])
     key = f"--keystore={keystore}", f"--password-file={keystore.with_suffix('.password')}"
     data = "--ledger", "--populations=1", "--people=200", "--days=10"
-    return bank.run("fraud", "train", "--as=author", *key, *data, f"--config={copy}")
+    return bank.run("fraud", "train", "--as=author", *key, *data, _FRAUD_CONFIG)
 
 
 def prove_history(bank: Bank) -> Usage:

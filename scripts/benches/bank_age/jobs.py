@@ -139,6 +139,11 @@ class BankJobs:
     async def measure_scans(self) -> Result:
         return await self._run_commands(commands.list_scans(self.bank, self.day))
 
+    async def measure_retention(self) -> Result:
+        """Review everyone. Each counterparty who has never paid needs the full review."""
+        arguments = f"--dry-run {commands.BOOKS_CONFIG}"
+        return await self._run_commands({"personal-data maintain": arguments})
+
     async def measure_training(self) -> Result:
         return {"fraud train": await self.run(commands.train_model, self.bank)}
 
@@ -287,6 +292,7 @@ JOBS: dict[str, Job] = {
     "downloads": BankJobs.measure_downloads,
     "lookups": BankJobs.measure_lookups,
     "scans": BankJobs.measure_scans,
+    "retention": BankJobs.measure_retention,
     "training": BankJobs.measure_training,
     "proofs": BankJobs.measure_proofs,
     "purge": BankJobs.measure_purge,
