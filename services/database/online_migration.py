@@ -26,7 +26,8 @@ DEAD_ROWS_MAX: Final = 100_000
 """The number of dead rows at which autovacuum cleans a table that is also a queue."""
 
 _UNDEFINED_TABLE: Final = "42P01"
-_BUILD_LOCK: Final = int.from_bytes(b"tllyindx")
+_BUILD_LOCK: Final = int.from_bytes(b"indexes")
+"""Its upper half must not be a class of `session_monitor`, which would end the build as stalled."""
 _VACUUMED_TABLES: Final = text("""
     SELECT relation::regclass::text FROM pg_locks
     JOIN pg_database ON database = pg_database.oid JOIN pg_class ON relation = pg_class.oid

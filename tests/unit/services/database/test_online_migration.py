@@ -19,6 +19,7 @@ from tallystick.services.database.migration_runner import (
     migrate,
 )
 from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES
+from tallystick.services.sql import session_monitor
 from tallystick.services.sql.connections import open_database
 from tallystick.services.sql.postgres_hosts import connect
 
@@ -105,6 +106,28 @@ async def test_index_builds_let_writes_pass_and_resume_after_an_interruption(rel
     indexes = dict(await admin.fetch("SELECT indexrelid::regclass::text, indisvalid FROM pg_index"))
     assert all(indexes.values())
     assert {index.name for index in MESSAGES.indexes | ANSWERS.indexes} <= indexes.keys()
+    await asyncio.gather(reader.close(), admin.close())
+
+
+async def test_long_index_build_is_not_ended_as_a_stalled_process(released, url):
+    reader, admin = await connect(url, "read-write", {}), await connect(url, "read-write", {})
+    find_old_build = """
+        SELECT pid FROM pg_stat_progress_create_index JOIN pg_stat_activity USING (pid)
+        WHERE pg_stat_activity.datname = current_database()
+            AND xact_start < now() - make_interval(secs => $1)
+    """
+    age_s = session_monitor.STALLED_S + 2 * session_monitor.HEARTBEAT_S
+    async with reader.transaction(isolation="repeatable_read"):
+        await reader.execute("SELECT 1")
+        migration = asyncio.create_task(released.write(migrate))
+
+        async def has_outlived_the_limit():
+            return migration.done() or await admin.fetchval(find_old_build, age_s)
+
+        await wait_until_async(has_outlived_the_limit)
+        assert not await released.read(session_monitor.is_earlier_release_connected)
+    await migration
+    assert not await released.read(has_pending_migrations)
     await asyncio.gather(reader.close(), admin.close())
 
 
