@@ -323,9 +323,17 @@ def _iter_batches(
 ) -> Iterator[list[Any]]:
     """Yield a query's rows in descending order of two columns, the first being at most `last`."""
     major, minor = (query.selected_columns[name] for name in order)
-    query = query.order_by(major.desc(), minor.desc())
+
+    def read_batch(remaining: ColumnElement[bool], size: int) -> list[Any]:
+        # The index may lack the second column. Without a lower bound, PostgreSQL would then sort
+        # all remaining rows for each batch.
+        rest = query.where(remaining).order_by(major.desc())
+        lowest = rest.with_only_columns(major).correlate(None).offset(size - 1).limit(1)
+        batch = rest.where(major >= func.coalesce(lowest.scalar_subquery(), 0))
+        return list(snapshot.connection.execute(batch.order_by(minor.desc()).limit(size)))
+
     remaining, size = major <= last, BATCH_SIZES[0]
-    while rows := list(snapshot.connection.execute(query.where(remaining).limit(size))):
+    while rows := read_batch(remaining, size):
         yield rows
         if len(rows) < size:
             return
