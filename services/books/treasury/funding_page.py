@@ -17,10 +17,10 @@ from tallystick.services.books.treasury.low_balances import SettlementBalance
 from tallystick.services.books.treasury.pages import fill_page
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
-from tallystick.services.database.queries.account_history import history
 from tallystick.services.database.queries.filters import PaymentQuery
+from tallystick.services.database.queries.payments import list_payments
 from tallystick.services.database.read_snapshot import ReadSnapshot
-from tallystick.services.database.view_models import AsOf, Line
+from tallystick.services.database.view_models import AsOf, IndexedPayment
 from tallystick.services.database.visibility import Viewer
 from tallystick.wallet.core import reserve_statement
 from tallystick.wallet.core.reserve_statement import ReserveReport, build_refund_note
@@ -33,13 +33,20 @@ STATEMENT_AGE_DAYS_MAX: Final = 5
 PAGES: Final = PageTable()
 
 
+class FundingTransfer(NamedTuple):
+    payment: IndexedPayment
+    label: str
+    moved_minor: int
+    """Negative for a withdrawal."""
+
+
 class FundingData(NamedTuple):
     as_of: AsOf
     account: bytes
     balances: list[SettlementBalance]
     selected: SettlementBalance
-    transfers: list[tuple[Line, str]]
-    """The newest issuances and withdrawals in the selected asset, with their labels."""
+    transfers: list[FundingTransfer]
+    """The newest issuances and withdrawals in the selected asset."""
     is_partial: bool
 
 
@@ -86,26 +93,32 @@ def _load_funding(
     balances = low_balances.load_balances(snapshot, bank, thresholds)
     selected = max(balances, key=rank_balance)
     account = low_balances.find_paying_account(snapshot, bank)
-    read_page = partial(history, snapshot, viewer, account)
+    # Both searches have an index. The account's history would hide them among its other payments.
+    read_page = partial(list_payments, snapshot, viewer)
     query = PaymentQuery(limit=TRANSFERS_MAX, asset=selected.asset.code, status=Status.SETTLED)
     issuances, is_partial = fill_page(read_page, replace(query, issues=True))
-    transfers = [(line, _label_issuance(line)) for line in issuances]
-    if report := reports.get(selected.asset.code):
-        lines, has_more = fill_page(read_page, replace(query, other=report.issuer_account))
+    transfers = [
+        FundingTransfer(issuance, _label_issuance(issuance), issuance.asked_minor or 0)
+        for issuance in issuances
+        if issuance.payee and issuance.payee.account == account
+    ]
+    if (report := reports.get(selected.asset.code)) and report.issuer_account != account:
+        payments, has_more = fill_page(read_page, replace(query, other=report.issuer_account))
         is_partial |= has_more
-        notes = {line.request for line in issuances}
-        for line in lines:
-            if line.paid_minor < 0:
-                is_refunded = build_refund_note(line.place.height, line.place.index) in notes
-                transfers.append((line, f"Withdrawal, {'refunded' if is_refunded else 'sent'}"))
-    transfers.sort(key=lambda transfer: transfer[0].place, reverse=True)
+        notes = {issuance.request for issuance in issuances}
+        for payment in payments:
+            if payment.payer.account == account:
+                is_refunded = build_refund_note(payment.place.height, payment.place.index) in notes
+                label = "Withdrawal, refunded" if is_refunded else "Withdrawal, sent"
+                transfers.append(FundingTransfer(payment, label, -(payment.asked_minor or 0)))
+    transfers.sort(key=lambda transfer: transfer.payment.place, reverse=True)
     is_partial |= len(transfers) > TRANSFERS_MAX
     newest = transfers[:TRANSFERS_MAX]
     return FundingData(snapshot.as_of, account, balances, selected, newest, is_partial)
 
 
-def _label_issuance(line: Line) -> str:
-    note = line.request or b""
+def _label_issuance(issuance: IndexedPayment) -> str:
+    note = issuance.request or b""
     if note.startswith(reserve_statement.FUNDING_PREFIX):
         return "Funding from the RTGS"
     is_refund = note.startswith(reserve_statement.REFUND_PREFIX)

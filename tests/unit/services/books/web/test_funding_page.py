@@ -6,13 +6,15 @@ import pytest
 
 from tallystick.network.wire.transactions import Issue
 from tallystick.services.books.treasury import funding_page
+from tallystick.services.books.treasury import pages as treasury_pages
+from tallystick.services.database.queries import index_scan
 from tallystick.wallet.core import reserve_statement
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL, FakeLedger
 from tests.books.page_client import PageClient, PagesHarness
 
 
 def build_ledger():
-    """Fund a bank, which withdraws twice. The second withdrawal is refunded."""
+    """Fund a bank, which withdraws twice and then pays. The second withdrawal is refunded."""
     ledger = FakeLedger()
     bank, issuer = ledger.get_root_holder(ALDER), ledger.get_root_holder(CENTRAL)
 
@@ -25,6 +27,9 @@ def build_ledger():
     for amount_minor in 100_00, 66_00:
         ledger.seal(ledger.make_transfer(bank, issuer, amount_minor))
     issue(66_00, reserve_statement.build_refund_note(len(ledger.blocks), 0))
+    other_bank = ledger.get_root_holder(BIRCH)
+    for payer, payee in [(bank, other_bank), (other_bank, bank)] * 5:
+        ledger.seal(ledger.make_transfer(payer, payee, 1_00))
     return ledger
 
 
@@ -65,6 +70,9 @@ def read_page(pages, path, bank=ALDER):
 def test_funding_page_shows_instructions_withdrawals_and_statement(pages, monkeypatch):
     reports = {"USD": build_report(pages.fake_ledger)}
     monkeypatch.setattr(funding_page, "read_reserve_reports", lambda *_: reports)
+    # A scan of the account's history would end among its later payments.
+    monkeypatch.setattr(index_scan, "SCAN_STEP_ROWS", (1,))
+    monkeypatch.setattr(treasury_pages, "SCANS_MAX", 5)
     text = read_page(pages, "/funding")
     for expected in (
         "Available 800.00 USD",
