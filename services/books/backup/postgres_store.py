@@ -77,6 +77,7 @@ class PostgresStore:
             [
                 _find_program("pg_dump"),
                 "--format=custom",
+                "--compress=1",  # on ciphertext, the default takes three times as long to save 3 %
                 "--no-password",
                 f"--table={schema}.*",
                 *(f"--exclude-table={schema}.{name}" for name in _KEY_RELATIONS),
