@@ -41,9 +41,9 @@ async def run_with_events(jobs: BankJobs, minutes: float, per_s: float) -> Resul
     events: dict[str, Callable[[], Awaitable[Result]]] = {
         "warm-up": partial(observe, sixth_s / 2),
         "first sixth": partial(observe, sixth_s),
+        "list": partial(run_command, commands.import_list),  # its rescreening runs beside the rest
         "statement": jobs.measure_statement,
         "backup": partial(run_command, commands.back_up),
-        "list": partial(run_command, commands.import_list),
         "import": jobs.measure_import,
         "erasure": jobs.measure_erasure,
         "before the failover": lambda: observe(

@@ -21,7 +21,12 @@ from tallystick.services.runtime.books_database import open_books_reader
 T = TypeVar("T")
 
 SQLITE, POSTGRES = DATABASES = "sqlite", "postgresql"
-_SETTINGS = "shared_buffers = 2GB", "max_wal_size = 4GB"
+_SETTINGS = (
+    "shared_buffers = 2GB",
+    "max_wal_size = 4GB",
+    "log_min_duration_statement = 250",
+    "log_parameter_max_length = 0",
+)
 _AGEING_SETTINGS = "fsync = off", "full_page_writes = off"
 _SQLITE_BYTES = """
     SELECT (page_count - freelist_count) * page_size
