@@ -37,13 +37,18 @@ async def run_with_events(jobs: BankJobs, minutes: float, per_s: float) -> Resul
     async def run_command(command: Callable[[Bank], Usage]) -> Result:
         return {"command": await jobs.run(command, jobs.bank)}
 
+    async def close_day() -> Result:
+        statement, backup = await asyncio.gather(
+            jobs.measure_statement(), run_command(commands.back_up)
+        )
+        return statement | backup
+
     # The failover restarts the services, so a leak shows in the period before it.
     events: dict[str, Callable[[], Awaitable[Result]]] = {
         "warm-up": partial(observe, sixth_s / 2),
         "first sixth": partial(observe, sixth_s),
         "list": partial(run_command, commands.import_list),  # its rescreening runs beside the rest
-        "statement": jobs.measure_statement,
-        "backup": partial(run_command, commands.back_up),
+        "statement and backup": close_day,
         "import": jobs.measure_import,
         "erasure": jobs.measure_erasure,
         "before the failover": lambda: observe(
