@@ -31,7 +31,9 @@ from tallystick.services.fraud.screening.party_names import read_named_parties
 from tallystick.services.fraud.screening.screener import Screener
 
 EARLIER_PAYMENTS_MAX: Final = 100
-"""Maximum number of a party's latest payments that are screened again."""
+"""Maximum number of a party's latest payments without a result that are screened again."""
+SEARCH_PAGE_PAYMENTS: Final = 500
+"""Number of a party's payments that one query examines for those."""
 _ACCEPTED: Final = (PaymentResult.SETTLED, PaymentResult.PENDING)
 _PAYMENT_KINDS: Final = [NUMBER_BY_KIND[kind] for kind in (Transfer, Payment, Instruction)]
 
@@ -51,9 +53,13 @@ async def screen_ordered_payments(screener: Screener, payments: Sequence[Observe
 
 async def screen_earlier_payments(screener: Screener, bank: int, account: bytes) -> None:
     """Screen the bank's latest payments from or to an account that settled without a result."""
-    await _screen_payments_at_positions(
-        screener, bank, await screener.books.run_query(_find_settled_positions, bank, account)
-    )
+    run_query, unscreened = screener.books.run_query, list[int]()
+    page = await run_query(_find_settled_positions, bank, account, None)
+    while page and len(unscreened) < EARLIER_PAYMENTS_MAX:
+        unscreened += await run_query(find_unscreened_positions, bank, set(page))
+        page = await run_query(_find_settled_positions, bank, account, page[-1])
+    latest = sorted(unscreened, reverse=True)[:EARLIER_PAYMENTS_MAX]
+    await _screen_payments_at_positions(screener, bank, latest)
 
 
 async def _screen_payments_at_positions(
@@ -164,8 +170,12 @@ def _select_unscreened(snapshot: ReadSnapshot, bank: int, rows: Sequence[Row[Any
     }
 
 
-def _find_settled_positions(snapshot: ReadSnapshot, bank: int, account: bytes) -> list[int]:
-    """Return the positions of the bank's latest settled payments from or to an account."""
+def _find_settled_positions(
+    snapshot: ReadSnapshot, bank: int, account: bytes, before: int | None
+) -> list[int]:
+    """Return a page of the positions of the bank's settled payments from or to an account, newest
+    first. The page starts below `before`, or else with the latest payment.
+    """
     entries, payments = snapshot.tables.entries.c, snapshot.tables.payments.c
     number = lookup_account_number(snapshot, account)
     own_legs = select(payments.leg).where(
@@ -178,8 +188,10 @@ def _find_settled_positions(snapshot: ReadSnapshot, bank: int, account: bytes) -
     # For a join, PostgreSQL would expect a settlement account's volume, and scan all payments.
     has_own_leg = own_legs.limit(1).scalar_subquery().is_not(None)
     query = select(entries.position).distinct().where(entries.account == number, has_own_leg)
-    query = query.order_by(entries.position.desc()).limit(EARLIER_PAYMENTS_MAX)
+    if before is not None:
+        query = query.where(entries.position < before)
+    query = query.order_by(entries.position.desc()).limit(SEARCH_PAGE_PAYMENTS)
     positions: set[int] = set()
     for asset in list_assets_with_entries(snapshot, number):
         positions.update(snapshot.connection.scalars(query.where(entries.asset == asset)))
-    return sorted(positions, reverse=True)[:EARLIER_PAYMENTS_MAX]
+    return sorted(positions, reverse=True)[:SEARCH_PAGE_PAYMENTS]
