@@ -147,7 +147,8 @@ class PostgresStore:
                 pipe.write("\n".join(script).encode())
                 command = [*restore_command, "--file=-", str(path.resolve())]
                 if subprocess.call(command, stdout=pipe, stderr=errors) == 0:  # noqa: S603
-                    pipe.write(b"\nCOMMIT;\n")
+                    # Without statistics, the checks that follow would scan whole tables.
+                    pipe.write(b"\nANALYZE (SKIP_LOCKED);\nCOMMIT;\n")
                     is_complete = True
             if session.wait() != 0 or not is_complete:
                 errors.seek(0)
