@@ -54,8 +54,13 @@ async def scrub_online(keys: KeyDatabase) -> None:
     except _UpgradeUnfinished:
         await _discard_drafts(keys)
         raise
-    await _retry_while_busy(keys.scrub_secrets)
+    await scrub_secrets(keys)
     await _write_step(keys, partial(complete_scrubs, requests=due))
+
+
+async def scrub_secrets(keys: KeyDatabase) -> None:
+    """Scrub the table of search secrets, after waiting for a backup that holds it."""
+    await _retry_while_busy(keys.scrub_secrets)
 
 
 def _list_due_scrubs(connection: Connection) -> list[bytes]:

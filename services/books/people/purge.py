@@ -17,7 +17,7 @@ from tallystick.common.time_units import DAY_MS
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.personal_data import search_secrets
 from tallystick.services.personal_data.job_state import JobState, lock_jobs
-from tallystick.services.personal_data.online_scrub import scrub_online
+from tallystick.services.personal_data.online_scrub import scrub_online, scrub_secrets
 from tallystick.services.personal_data.person_keys import PEOPLE, SCRUBS_DUE
 from tallystick.services.personal_data.record_kinds import After, RecordKind
 from tallystick.services.personal_data.vault import KEY_CACHE_S, Vault
@@ -107,7 +107,7 @@ async def rotate_search_secret(
         await asyncio.sleep(time.monotonic() - started_s)  # lets payments write
         started_s = time.monotonic()
     await asyncio.to_thread(search_secrets.drop_secrets_before, vault, secret_id)
-    await asyncio.to_thread(vault.keys.scrub_secrets)
+    await scrub_secrets(vault.keys)
     await database.write_durably(_end_rotation, secret_id)
 
 

@@ -21,7 +21,9 @@ from tallystick.services.compliance.screening import hits as screening_hits
 from tallystick.services.compliance.screening import lists as screening_lists
 from tallystick.services.database.store import notes
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
+from tallystick.services.personal_data import online_scrub
 from tallystick.services.personal_data.identifiers import ledger_account_identifier, name_identifier
+from tallystick.services.personal_data.key_database import KeyDatabaseBusy
 from tallystick.services.personal_data.record_kinds import RecordKind
 from tallystick.services.sql import row_spool
 from tallystick.services.sql.connections import open_database
@@ -46,6 +48,24 @@ async def site(url, tmp_path):
     async with installation.running():
         installation.backup = await asyncio.to_thread(installation.back_up)
     return installation
+
+
+@only_postgresql
+async def test_restored_tables_have_statistics(site):
+    await site.restore(site.backup)
+    query = text("SELECT count(*) FROM pg_stats WHERE tablename = 'generations'")
+    async with site.running() as books:
+        assert await books.database.read(lambda store: store.scalar(query)) > 0
+
+
+@only_sqlite
+async def test_purge_waits_for_a_backup_of_the_search_secrets(site, monkeypatch):
+    monkeypatch.setattr(online_scrub, "RETRY_S", 0)
+    async with site.running() as books:
+        scrub = Mock(side_effect=[KeyDatabaseBusy("a backup holds a lock"), None])
+        monkeypatch.setattr(books.keys.keys, "scrub_secrets", scrub)
+        await purge_now(books)
+    assert scrub.call_count == 2
 
 
 async def test_restore_keeps_later_erasures_and_holds(site):
