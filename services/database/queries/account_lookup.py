@@ -150,7 +150,7 @@ def find_accounts_near_limit(
 ) -> tuple[Usage, ...]:
     """Return the accounts that have used at least 80% of their 24-hour limit, highest usage first.
 
-    Candidates come from the newest `FINDINGS_SCANNED_MAX` payments with AML findings.
+    Candidates come from the viewer's newest `FINDINGS_SCANNED_MAX` payments with AML findings.
     """
     if viewer.is_customer or viewer.has_no_account_access:
         return ()
@@ -172,21 +172,17 @@ def _find_near_limit_candidates(
     first.
     """
     payments = snapshot.tables.payments.c
-    recent_payments = (
-        select(payments.position, payments.payer, payments.asset, payments.findings)
+    statement = (
+        select(payments.payer, payments.asset, payments.findings)
         .where(
             payments.findings.is_not(None),
             payments.position.between(_find_window_start(snapshot), snapshot.last_position),
         )
         .order_by(payments.position.desc())
         .limit(FINDINGS_SCANNED_MAX)
-        .subquery()
     )
-    statement = select(recent_payments.c.payer, recent_payments.c.asset, recent_payments.c.findings)
     if not viewer.everything:
-        statement = statement.where(
-            bank_condition(snapshot, recent_payments.c.payer, viewer.bank or 0)
-        )
+        statement = statement.where(bank_condition(snapshot, payments.payer, viewer.bank or 0))
     highest_shares: dict[tuple[int, int], Fraction] = {}
     for payer, asset, findings in snapshot.connection.execute(statement):
         for finding in decode_known_findings(findings):
