@@ -96,21 +96,27 @@ def _load_funding(
     # Both searches have an index. The account's history would hide them among its other payments.
     read_page = partial(list_payments, snapshot, viewer)
     query = PaymentQuery(limit=TRANSFERS_MAX, asset=selected.asset.code, status=Status.SETTLED)
-    issuances, is_partial = fill_page(read_page, replace(query, issues=True))
+    issuances, is_partial = fill_page(
+        read_page,
+        replace(query, issues=True),
+        lambda issuance: issuance.payee is not None and issuance.payee.account == account,
+    )
     transfers = [
         FundingTransfer(issuance, _label_issuance(issuance), issuance.asked_minor or 0)
         for issuance in issuances
-        if issuance.payee and issuance.payee.account == account
     ]
     if (report := reports.get(selected.asset.code)) and report.issuer_account != account:
-        payments, has_more = fill_page(read_page, replace(query, other=report.issuer_account))
+        withdrawals, has_more = fill_page(
+            read_page,
+            replace(query, other=report.issuer_account),
+            lambda payment: payment.payer.account == account,
+        )
         is_partial |= has_more
         notes = {issuance.request for issuance in issuances}
-        for payment in payments:
-            if payment.payer.account == account:
-                is_refunded = build_refund_note(payment.place.height, payment.place.index) in notes
-                label = "Withdrawal, refunded" if is_refunded else "Withdrawal, sent"
-                transfers.append(FundingTransfer(payment, label, -(payment.asked_minor or 0)))
+        for payment in withdrawals:
+            is_refunded = build_refund_note(payment.place.height, payment.place.index) in notes
+            label = "Withdrawal, refunded" if is_refunded else "Withdrawal, sent"
+            transfers.append(FundingTransfer(payment, label, -(payment.asked_minor or 0)))
     transfers.sort(key=lambda transfer: transfer.payment.place, reverse=True)
     is_partial |= len(transfers) > TRANSFERS_MAX
     newest = transfers[:TRANSFERS_MAX]

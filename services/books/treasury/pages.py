@@ -476,15 +476,17 @@ def _load_rejection_groups(
 
 
 def fill_page(
-    read_page: Callable[[PaymentQuery], Page[T]], query: PaymentQuery
+    read_page: Callable[[PaymentQuery], Page[T]],
+    query: PaymentQuery,
+    is_wanted: Callable[[T], bool] | None = None,
 ) -> tuple[list[T], bool]:
     """Return a page of results and whether there may be more. Continue a scan that stopped at its
-    limit, so that a long run of markers does not hide what came before it.
+    limit, so that a long run of markers or unwanted results does not hide what came before it.
     """
     entries: list[T] = []
     for _ in range(SCANS_MAX):
         page = read_page(query)
-        entries += page.lines
+        entries += filter(is_wanted, page.lines)
         next_query = query.next(page)
         if next_query is None or len(entries) >= query.limit:
             break

@@ -18,17 +18,20 @@ def build_ledger():
     ledger = FakeLedger()
     bank, issuer = ledger.get_root_holder(ALDER), ledger.get_root_holder(CENTRAL)
 
-    def issue(amount_minor, note):
+    def issue(amount_minor, note, payee=bank):
         envelope = ledger._next_common_fields(issuer) | {"payload_root": note.ljust(32, b"\0")}
-        issuance = Issue(**envelope, creditor=bank.account, asset="USD", amount_minor=amount_minor)
+        issuance = Issue(**envelope, creditor=payee.account, asset="USD", amount_minor=amount_minor)
         ledger.seal(ledger.purse.sign(issuance, issuer.key))
 
     issue(900_00, reserve_statement.FUNDING_PREFIX)
     for amount_minor in 100_00, 66_00:
         ledger.seal(ledger.make_transfer(bank, issuer, amount_minor))
     issue(66_00, reserve_statement.build_refund_note(len(ledger.blocks), 0))
+    customer = ledger.open(ALDER)
+    for amount_minor in 1, 2:
+        issue(amount_minor, b"", customer)
     other_bank = ledger.get_root_holder(BIRCH)
-    for payer, payee in [(bank, other_bank), (other_bank, bank)] * 5:
+    for payer, payee in [(bank, other_bank), (other_bank, bank)] * 10:
         ledger.seal(ledger.make_transfer(payer, payee, 1_00))
     return ledger
 
@@ -72,7 +75,7 @@ def test_funding_page_shows_instructions_withdrawals_and_statement(pages, monkey
     monkeypatch.setattr(funding_page, "read_reserve_reports", lambda *_: reports)
     # A scan of the account's history would end among its later payments.
     monkeypatch.setattr(index_scan, "SCAN_STEP_ROWS", (1,))
-    monkeypatch.setattr(treasury_pages, "SCANS_MAX", 5)
+    monkeypatch.setattr(treasury_pages, "SCANS_MAX", 10)
     text = read_page(pages, "/funding")
     for expected in (
         "Available 800.00 USD",
@@ -88,6 +91,15 @@ def test_funding_page_shows_instructions_withdrawals_and_statement(pages, monkey
     ):
         assert expected in text
     assert "None yet" in read_page(pages, "/funding", BIRCH)
+
+
+def test_issuances_to_other_accounts_displace_no_transfer(pages, monkeypatch):
+    reports = {"USD": build_report(pages.fake_ledger)}
+    monkeypatch.setattr(funding_page, "read_reserve_reports", lambda *_: reports)
+    monkeypatch.setattr(funding_page, "TRANSFERS_MAX", 2)
+    text = read_page(pages, "/funding")
+    assert "Refund of a withdrawal +66.00" in text
+    assert "Withdrawal, refunded −66.00" in text
 
 
 def test_unverified_statement_gives_no_instructions(pages):
