@@ -314,7 +314,7 @@ def _explain_search_errors() -> Iterator[None]:
 async def _set_legal_hold(books: Books, text: str, reason: str, as_json: bool) -> None:
     """Place a hold, or lift it if `reason` is empty. An account may have its own hold."""
     person = await find_person(books, KINDS, text, as_account=True)
-    books.keys.set_legal_hold(person, reason, unix_ms())
+    await erasure.set_legal_hold(books, person, reason, unix_ms())
     message = (
         f"this person may not be erased: {reason}" if reason else "the legal hold has been lifted"
     )

@@ -141,6 +141,11 @@ def count_shared_records(
     )
 
 
+def is_erasure_recorded(connection: Connection, person: PersonId) -> bool:
+    """Return whether a person's records have been deleted, even if their keys still exist."""
+    return connection.scalar(select(ERASED.c.person).filter_by(person=person)) is not None
+
+
 def record_erasure_and_unlink(connection: Connection, people: Iterable[PersonId]) -> None:
     """Record that these people's data has been erased, and delete the links between them and their
     records.

@@ -25,6 +25,7 @@ from tallystick.services.books.people.person_scope import (
     SharedAccounts,
     read_person_scope,
 )
+from tallystick.services.compliance.restores.reopening import lock_decisions
 from tallystick.services.database.queries.account_history import history, read_balances
 from tallystick.services.database.queries.filters import PaymentQuery
 from tallystick.services.database.queries.index_ranges import counterparty_index_range
@@ -37,7 +38,7 @@ from tallystick.services.database.view_models import Balance, Line
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.personal_data.holdings import read_customer_holdings
 from tallystick.services.personal_data.identifiers import ANYBODY
-from tallystick.services.personal_data.job_state import UNUSED
+from tallystick.services.personal_data.job_state import UNUSED, lock_jobs
 from tallystick.services.personal_data.name_index import read_identifiers
 from tallystick.services.personal_data.person_keys import ID_BYTES, log_erasures, remove_names
 from tallystick.services.personal_data.record_kinds import (
@@ -49,6 +50,7 @@ from tallystick.services.personal_data.record_kinds import (
 from tallystick.services.personal_data.tables import (
     adopt_records,
     count_shared_records,
+    is_erasure_recorded,
     record_erasure_and_unlink,
 )
 from tallystick.services.personal_data.tombstones import add_tombstones
@@ -151,6 +153,30 @@ async def load_subject_data(
         return SubjectData(subject, accounts, records, hold, protected_count, shared, names)
 
     return await books.run_query(read)
+
+
+async def set_legal_hold(books: Books, person: PersonId, reason: str, now_ms: int) -> None:
+    """Place a legal hold once no erasure is in progress, or lift it if `reason` is empty.
+
+    Raises:
+        OperationalError: The person has just been erased.
+    """
+
+    def set_hold(connection: Connection) -> None:
+        lock_jobs(connection)
+        if reason and is_erasure_recorded(connection, person):
+            raise OperationalError("no legal hold was placed: this person has just been erased")
+        books.keys.set_legal_hold(person, reason, now_ms)
+
+    await books.database.write(set_hold)
+
+
+def lock_protections(connection: Connection) -> None:
+    """Make new legal holds, hits and cases wait until the transaction ends, so that none arrives
+    between an erasure's checks and its deletions.
+    """
+    lock_jobs(connection)
+    lock_decisions(connection)
 
 
 def find_legal_hold(vault: Vault, subject: DataSubject) -> tuple[str, int] | None:
@@ -282,6 +308,7 @@ async def erase_subject(
     erased = DataSubject(subject.ids + log_ids, subject.identifiers + shared.own_records)
 
     def delete_unless_held(connection: Connection) -> dict[str, int]:
+        lock_protections(connection)
         # A hold may have been placed while the operator was reading the confirmation prompt.
         if hold := find_legal_hold(vault, affected):
             raise OperationalError(f"nothing was erased: a legal hold applies: {hold[0]}")

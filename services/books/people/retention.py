@@ -165,7 +165,7 @@ class RetentionRun:
         self, connection: Connection, person: PersonId
     ) -> tuple[DataSubject, str | None]:
         """Repeat every check, because a payment, case or hold may have arrived since."""
-        lock_jobs(connection)
+        erasure.lock_protections(connection)
         subject, reason = self._assess(connection, person)
         reason = reason or self._find_pause(connection)
         if subject.ids and not reason:

@@ -1,10 +1,13 @@
 """The nightly job erases only the people whom nothing protects any longer."""
 
+import asyncio
+import threading
 from datetime import UTC, datetime
 from unittest.mock import Mock
 
 import pytest
 from sqlalchemy import insert, update
+from sqlalchemy.util import await_only
 
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
@@ -15,7 +18,7 @@ from tallystick.network.wire.transactions import Restrict
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.books.app import nightly_job
 from tallystick.services.books.backup.key_reconciliation import check_key_consistency
-from tallystick.services.books.people import purge, retention_rules
+from tallystick.services.books.people import erasure, purge, retention_rules
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.books.people.payee_directory import add_payees
 from tallystick.services.books.people.retention import GRACE_MS, RetentionRun
@@ -179,6 +182,36 @@ async def test_wrong_clock_restore_size_and_late_hold_each_prevent_erasure(bank,
 
     assert Obstacle.LEGAL_HOLD in (await build_run(bank, place_hold_after_its_check).run()).kept
     assert list_known(bank) == [ERIKA, BAKER]
+
+
+@pytest.mark.parametrize("is_nightly", [True, False])
+async def test_hold_during_the_deletion_waits_and_is_refused(bank, monkeypatch, is_nightly):
+    await advance(bank)
+    (person,) = bank.vault.search_persons(ERIKA[1])
+    subject = (await load_subject_data(bank.books, KINDS, person)).subject
+    checked, resumed, delete_records = threading.Event(), threading.Event(), erasure.delete_records
+
+    def delete_when_resumed(connection, kinds, erased):
+        if person in erased.ids:
+            checked.set()
+            if connection.dialect.name == "postgresql":  # its transactions run on the event loop
+                assert await_only(asyncio.to_thread(resumed.wait, 60))
+            else:
+                assert resumed.wait(60)
+        return delete_records(connection, kinds, erased)
+
+    monkeypatch.setattr(erasure, "delete_records", delete_when_resumed)
+    erasing = asyncio.create_task(
+        build_run(bank).run() if is_nightly else erase_subject(bank.books, KINDS, subject)
+    )
+    assert await asyncio.to_thread(checked.wait, 60)
+    holding = asyncio.create_task(erasure.set_legal_hold(bank.books, person, "court", 1))
+    await asyncio.wait([holding], timeout=0.2)  # long enough for a hold that takes no lock
+    resumed.set()
+    await erasing
+    with pytest.raises(OperationalError, match="has just been erased"):
+        await holding
+    assert ERIKA not in list_known(bank)
 
 
 async def test_purge_waits_until_due_and_resumes_with_the_same_secret(bank, monkeypatch):
