@@ -22,7 +22,9 @@ from tallystick.services.database.queries.protocol_upgrades import find_binding_
 from tallystick.services.database.read_snapshot import ReadSnapshot
 
 FILTERED_PAYMENTS_MAX: Final = 500
-"""Up to this many payments, the database selects their attestations from those of the period."""
+"""Up to this many payments, their attestations are looked up by index, so they may be years apart.
+For more, all attestations of their period are read.
+"""
 
 
 class PastAssessments:
@@ -40,13 +42,18 @@ class PastAssessments:
         digest_ends = {row.digest_end for row in payments}
         since_ms = payments[0].time_ms - snapshot.genesis.parameters.max_validity_ms
         first_position = first_block_position(find_height_at(snapshot, since_ms - 1))
-        in_period = table.c.position.between(first_position, payments[-1].position)
-        query = select(table).where(in_period).order_by(table.c.position)
         if len(digest_ends) <= FILTERED_PAYMENTS_MAX:
-            query = query.where(table.c.digest_end.in_(digest_ends))
-        for row in snapshot.connection.execute(query):
-            if row.digest_end in digest_ends:
-                self._attestations[row.digest_end].append(row)
+            query = select(table).where(table.c.digest_end.in_(digest_ends))
+        else:
+            in_period = table.c.position.between(first_position, payments[-1].position)
+            query = select(table).where(in_period)
+        rows = (
+            row
+            for row in snapshot.connection.execute(query)
+            if row.digest_end in digest_ends and row.position >= first_position
+        )
+        for row in sorted(rows, key=lambda row: row.position):
+            self._attestations[row.digest_end].append(row)
         if self._attestations:
             self._load_roles(snapshot)
 

@@ -224,6 +224,7 @@ def define_control_tables(metadata: MetaData, generation: int) -> ControlTables:
         Column("screening_hit", Boolean),
         Column("monitoring_hold", Boolean),
     )
+    Index(f"attestations_digest_{generation}", attestations.c.digest_end)
     upgrades = Table(
         f"upgrades_{generation}",
         metadata,

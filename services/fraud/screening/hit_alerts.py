@@ -17,6 +17,7 @@ from tallystick.services.compliance.cases.match_alerts import build_match_alert
 from tallystick.services.compliance.restores.account_stops import stop_debtor
 from tallystick.services.compliance.restores.dormant_hits import wake_hits
 from tallystick.services.compliance.screening.hits import (
+    IS_ACTIVE,
     BlockedPayment,
     Hit,
     HitState,
@@ -36,6 +37,7 @@ from tallystick.services.compliance.screening.requests import (
 )
 from tallystick.services.compliance.screening.stopped_payments import stop_payment
 from tallystick.services.database.store.access_log import lock_access_log_head
+from tallystick.services.database.tables.screening import HITS
 from tallystick.services.fraud.screening.decision_scope import covers_match, identify_party
 from tallystick.services.personal_data.vault import Vault
 
@@ -96,6 +98,24 @@ def read_party_states(
     """Return the `read_finding_state` of each party in one bank's findings."""
     by_party = {finding.party: finding for finding in findings}
     return {party: read_finding_state(connection, vault, by_party[party]) for party in by_party}
+
+
+def list_suspect_accounts(
+    connection: Connection, vault: Vault, findings: Sequence[Finding]
+) -> list[bytes]:
+    """Return the accounts of the parties whose recorded findings have an active hit.
+
+    A dormant hit does not count, because only a new payment may bring it back to the officers.
+    """
+    accounts = []
+    for finding in findings:
+        if finding.party.account is None:
+            continue
+        uncleared_hits, _ = _find_hits_and_new_matches(connection, vault, finding)
+        ids = [hit.id for hit in uncleared_hits]
+        if ids and connection.scalar(select(HITS.c.id).where(HITS.c.id.in_(ids), IS_ACTIVE)):
+            accounts.append(finding.party.account)
+    return accounts
 
 
 def lock_recording(connection: Connection, findings: Sequence[Finding]) -> None:

@@ -2,11 +2,12 @@
 
 A hit raises an alert with the payment, so that the bank can report it. Each payment is screened
 when the scoring stream reaches it, whose position survives a restart. A party's earlier payments
-are screened again when its directory entry matches, because the name or the list may be newer.
+are screened again when its directory entry has a hit, because the name or the list may be newer.
 """
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence
+from dataclasses import dataclass
 from typing import Any, Final
 
 from sqlalchemy import Row, select
@@ -51,15 +52,31 @@ async def screen_ordered_payments(screener: Screener, payments: Sequence[Observe
         await _screen_payments_at_positions(screener, bank, positions)
 
 
-async def screen_earlier_payments(screener: Screener, bank: int, account: bytes) -> None:
-    """Screen the bank's latest payments from or to an account that settled without a result."""
-    run_query, unscreened = screener.books.run_query, list[int]()
-    page = await run_query(_find_settled_positions, bank, account, None)
-    while page and len(unscreened) < EARLIER_PAYMENTS_MAX:
-        unscreened += await run_query(find_unscreened_positions, bank, set(page))
-        page = await run_query(_find_settled_positions, bank, account, page[-1])
-    latest = sorted(unscreened, reverse=True)[:EARLIER_PAYMENTS_MAX]
-    await _screen_payments_at_positions(screener, bank, latest)
+@dataclass(slots=True)
+class EarlierPayments:
+    """A search for the bank's latest payments from or to an account that settled without a result.
+
+    It may have to read the account's whole history, so the caller advances it one page at a time.
+    """
+
+    bank: int
+    account: bytes
+    _before: int | None = None
+    _found_count: int = 0
+
+    async def screen_page(self, screener: Screener) -> bool:
+        """Screen those of the next page, and return whether the search must continue."""
+        run_query = screener.books.run_query
+        page = await run_query(_find_settled_positions, self.bank, self.account, self._before)
+        if not page:
+            return False
+        origins = await run_query(_find_ordering_positions, page)
+        unscreened = await run_query(find_unscreened_positions, self.bank, origins)
+        latest = sorted(unscreened, reverse=True)[: EARLIER_PAYMENTS_MAX - self._found_count]
+        await _screen_payments_at_positions(screener, self.bank, latest)
+        self._before = page[-1]
+        self._found_count += len(latest)
+        return len(page) == SEARCH_PAGE_PAYMENTS and self._found_count < EARLIER_PAYMENTS_MAX
 
 
 async def _screen_payments_at_positions(
@@ -173,8 +190,8 @@ def _select_unscreened(snapshot: ReadSnapshot, bank: int, rows: Sequence[Row[Any
 def _find_settled_positions(
     snapshot: ReadSnapshot, bank: int, account: bytes, before: int | None
 ) -> list[int]:
-    """Return a page of the positions of the bank's settled payments from or to an account, newest
-    first. The page starts below `before`, or else with the latest payment.
+    """Return a page of the positions at which the bank's payments from or to an account settled,
+    newest first. The page starts below `before`, or else with the latest payment.
     """
     entries, payments = snapshot.tables.entries.c, snapshot.tables.payments.c
     number = lookup_account_number(snapshot, account)
@@ -183,7 +200,6 @@ def _find_settled_positions(
         bank_condition(snapshot, payments.payer, bank),
         payments.kind.in_(_PAYMENT_KINDS),
         payments.status == int(Status.SETTLED),
-        payments.cause == int(Cause.TRANSACTION),
     )
     # For a join, PostgreSQL would expect a settlement account's volume, and scan all payments.
     has_own_leg = own_legs.limit(1).scalar_subquery().is_not(None)
@@ -195,3 +211,20 @@ def _find_settled_positions(
     for asset in list_assets_with_entries(snapshot, number):
         positions.update(snapshot.connection.scalars(query.where(entries.asset == asset)))
     return sorted(positions, reverse=True)[:SEARCH_PAGE_PAYMENTS]
+
+
+def _find_ordering_positions(snapshot: ReadSnapshot, settled: Collection[int]) -> set[int]:
+    """Return where the payments that settled at these positions were ordered, which is earlier if
+    they were pending. Only there do they have a screening result.
+    """
+    payments = snapshot.tables.payments.c
+    query = select(payments.position, payments.digest_end, payments.id)
+    rows = snapshot.connection.execute(query.where(payments.position.in_(settled)))
+    keys = {(row.digest_end, row.id) for row in rows}
+    orders = query.where(
+        payments.digest_end.in_({digest_end for digest_end, _ in keys}),
+        payments.cause == int(Cause.TRANSACTION),
+        payments.status.not_in([int(Status.REJECTED), int(Status.EXPIRED)]),
+    )
+    rows = snapshot.connection.execute(orders)
+    return {row.position for row in rows if (row.digest_end, row.id) in keys}

@@ -28,9 +28,13 @@ from tallystick.services.compliance.screening.lists import (
 )
 from tallystick.services.fraud.screening import bank_parties
 from tallystick.services.fraud.screening.directory_pass import DirectoryPass, load_pass, store_pass
-from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
+from tallystick.services.fraud.screening.hit_alerts import (
+    Finding,
+    list_suspect_accounts,
+    record_findings,
+)
 from tallystick.services.fraud.screening.incoming_payments import IncomingScreening
-from tallystick.services.fraud.screening.late_screening import screen_earlier_payments
+from tallystick.services.fraud.screening.late_screening import EarlierPayments
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
 from tallystick.services.fraud.screening.missing_messages import MissingMessages
 from tallystick.services.fraud.screening.screener import Screener
@@ -70,6 +74,8 @@ class _DirectoryScan:
     """The cursor through the entries that were added in bulk, or while no service ran."""
     is_crowded: bool = False
     """Whether a late entry could sort below all of `recent`, and so go unnoticed."""
+    searches: dict[bytes, EarlierPayments] = field(default_factory=dict)
+    """By account with a hit, in the order of their turns. The next pass repeats a lost search."""
     reported_ms: int = 0
     is_in_force: bool = False
 
@@ -95,7 +101,8 @@ class _DirectoryScan:
 
     @property
     def has_more(self) -> bool:
-        return bool(self.added) or (self.full_pass.cursor, self.missed_after) != (None, None)
+        has_cursor = (self.full_pass.cursor, self.missed_after) != (None, None)
+        return has_cursor or bool(self.added or self.searches)
 
     @property
     def completed_ms(self) -> int | None:
@@ -212,7 +219,9 @@ class BackgroundScreening:
         return has_more
 
     async def _advance_scan(self, bank: int, lists: LoadedLists) -> None:
-        """Screen one page of a bank's new directory entries, and one page of its full scan."""
+        """Screen one page each of a bank's new directory entries, its full scan, and the earlier
+        payments of an account with a hit.
+        """
         scan, read = self._scans.get(bank), self._books.database.read
         recent_since = max(0, self._clock_ms() - LATE_ENTRY_MS).to_bytes(6)
         if scan is None or scan.lists is not lists:
@@ -223,13 +232,14 @@ class BackgroundScreening:
             parties = await self._books.run_query(
                 bank_parties.read_directory_parties, self._vault, bank, new_ids
             )
-            await self._screen_parties(bank, lists, parties)
+            await self._screen_parties(bank, scan, parties)
             del scan.added[:PAGE_SIZE]
         if scan.missed_after is not None:
-            scan.missed_after, _ = await self._screen_page(bank, lists, scan.missed_after)
+            scan.missed_after, _ = await self._screen_page(bank, scan, scan.missed_after)
         if scan.missed_after is None and not (scan.added or scan.is_crowded):
             scan.full_pass.additions_after = recent_since
         await self._advance_pass(bank, scan)
+        await self._advance_search(scan)
         await self._report_progress(bank, scan)
 
     async def _advance_pass(self, bank: int, scan: _DirectoryScan) -> None:
@@ -240,30 +250,40 @@ class BackgroundScreening:
         ):
             state.repeat()
         if (after := state.cursor) is not None:
-            cursor, count = await self._screen_page(bank, scan.lists, after)
+            cursor, count = await self._screen_page(bank, scan, after)
             if state.advance(cursor, count, self._clock_ms()):
                 scan.reported_ms = 0  # report the completion immediately
                 log.info("directory screened", bank=bank, entries=state.screened)
 
+    async def _advance_search(self, scan: _DirectoryScan) -> None:
+        if search := next(iter(scan.searches.values()), None):
+            has_more = await search.screen_page(self._screener)
+            del scan.searches[search.account]
+            if has_more:
+                scan.searches[search.account] = search
+
     async def _screen_page(
-        self, bank: int, lists: LoadedLists, after: bytes
+        self, bank: int, scan: _DirectoryScan, after: bytes
     ) -> tuple[bytes | None, int]:
         """Screen the entries after an id. Return the next cursor and their number."""
         parties, cursor = await self._books.run_query(
             bank_parties.read_directory_page, self._vault, bank, after, PAGE_SIZE
         )
-        await self._screen_parties(bank, lists, parties)
+        await self._screen_parties(bank, scan, parties)
         return cursor, len(parties)
 
     async def _screen_parties(
-        self, bank: int, lists: LoadedLists, parties: list[ScreenedParty]
+        self, bank: int, scan: _DirectoryScan, parties: list[ScreenedParty]
     ) -> None:
-        if findings := await _match_parties(self._screener, bank, lists, parties):
-            await self._books.database.write_durably(
-                record_findings, self._vault, findings, self._clock_ms()
-            )
-        for account in filter(None, {finding.party.account for finding in findings}):
-            await screen_earlier_payments(self._screener, bank, account)
+        if not (findings := await _match_parties(self._screener, bank, scan.lists, parties)):
+            return
+
+        def write_findings(connection: Connection) -> list[bytes]:
+            record_findings(connection, self._vault, findings, self._clock_ms())
+            return list_suspect_accounts(connection, self._vault, findings)
+
+        for account in await self._books.database.write_durably(write_findings):
+            scan.searches[account] = EarlierPayments(bank, account)
 
     async def _report_progress(self, bank: int, state: _DirectoryScan) -> None:
         """Store a scan's progress and delete expired requests, once per interval and as soon as

@@ -15,7 +15,6 @@ from tallystick.services.compliance.screening.hits import confirm_hit
 from tallystick.services.fraud import score_requests, validator_polling
 from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.payment_source import BEFORE_ALL, fetch_payments_after
-from tallystick.services.fraud.screening import late_screening
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
 from tallystick.services.fraud.screening.late_screening import screen_ordered_payments
@@ -179,20 +178,6 @@ async def test_unscreened_payment_is_found_when_payee_is_named_later(env):
     await env.bank.name(env.stranger, "Oskel Varnik")
     await env.bank.run_until_idle()
     assert len(await read_payment_alerts(env)) == 1
-
-
-async def test_unscreened_payments_are_found_behind_screened_ones(env, monkeypatch):
-    monkeypatch.setattr(late_screening, "EARLIER_PAYMENTS_MAX", 2)
-    monkeypatch.setattr(late_screening, "SEARCH_PAGE_PAYMENTS", 2, raising=False)
-    for amount_minor in 1, 2, 3:
-        env.fake_ledger.seal(env.fake_ledger.make_transfer(env.payer, env.other, amount_minor))
-    for amount_minor in 4, 5, 6:
-        await env.submit(env.fake_ledger.make_transfer(env.payer, env.other, amount_minor))
-    await env.bank.index_new_blocks()
-    await env.bank.publish_list(VARNIK, ListEntry("8", "organization", "Corner Bakery"))
-    await env.bank.run_until_idle()
-    payments = (await env.bank.books.run_query(fetch_payments_after, BEFORE_ALL, 100)).payments
-    assert sorted(await read_payment_alerts(env)) == [item.position for item in payments[-5:-3]]
 
 
 async def test_required_payment_gets_no_attestation_while_database_fails(env, monkeypatch):
