@@ -66,6 +66,7 @@ class BankJobs:
     """The date of the past payments."""
     payment_count: int
     import_count: int
+    has_past_payments: bool = False
     peak_per_s: float = 0.0
 
     def read_usage(self, services: Iterable[str] = SERVICES) -> dict[str, Usage]:
@@ -137,7 +138,10 @@ class BankJobs:
         return await self._run_commands(commands.list_lookups(self.bank, self.order))
 
     async def measure_scans(self) -> Result:
-        return await self._run_commands(commands.list_scans(self.bank, self.day))
+        lines = commands.list_scans(self.bank, self.day)
+        if not self.has_past_payments:  # the online model has not produced a score yet
+            del lines["fraud replay"]
+        return await self._run_commands(lines)
 
     async def measure_retention(self) -> Result:
         """Review everyone. Each counterparty who has never paid needs the full review."""

@@ -82,7 +82,8 @@ def _measure_bank(
     async def run_jobs(database_pid: int | None) -> None:
         async with traffic.connect():
             order = await traffic.pay(is_outgoing=True, customer=0)
-        jobs = BankJobs(bank, traffic, database_pid, order, day, options.payments, options.imported)
+        counts = options.payments, options.imported
+        jobs = BankJobs(bank, traffic, database_pid, order, day, *counts, size.payments > 0)
         for name, job in selected.items():
             figures[name] = await run_job(jobs, job)
             log_progress(escape(f"{name}: {figures[name]}"))
