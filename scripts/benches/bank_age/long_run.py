@@ -26,7 +26,9 @@ async def run_with_events(jobs: BankJobs, minutes: float, per_s: float) -> Resul
     """
     result: Result = {}
     if not per_s:
-        await jobs.measure_payments()
+        peak = await jobs.measure_payments()
+        log_progress(escape(f"peak: {peak}"))
+        result |= {f"peak, {label}": figures for label, figures in peak.items()}
         per_s = jobs.peak_per_s / 2
     sixth_s, started_s = 10 * minutes, time.monotonic()
     starts_s: dict[str, float] = {}
@@ -61,7 +63,8 @@ async def run_with_events(jobs: BankJobs, minutes: float, per_s: float) -> Resul
     async with asyncio.TaskGroup() as group:
         sender = group.create_task(_send_steadily(jobs, per_s, group))
         for name, event in events.items():
-            log_progress(f"{time.strftime('%X')} {name}")
+            lost = len(jobs.traffic.rejection_times_s)
+            log_progress(f"{time.strftime('%X')} {name}, after {lost} instant timeouts")
             starts_s[name] = time.monotonic()
             try:
                 rows = await event()
