@@ -1,5 +1,6 @@
 """Scores the past payments with the fraud service's own stream, without screening or rules."""
 
+import sys
 from itertools import count
 
 from sqlalchemy import insert
@@ -38,7 +39,7 @@ async def score_payments(books: Books, config: FraudConfig) -> None:
             await stream.write_results()
             history.cache.evict()
     await stream.write_results()
-    await file_alerts(books, unix_ms())
+    await file_alerts(books, unix_ms(), batches_max=sys.maxsize)  # or the books service starts busy
 
 
 async def skip_past_checks(config: FraudConfig, books: Books) -> None:
