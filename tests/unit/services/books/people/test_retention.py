@@ -191,7 +191,7 @@ async def test_hold_during_the_deletion_waits_and_is_refused(bank, monkeypatch, 
     subject = (await load_subject_data(bank.books, KINDS, person)).subject
     checked, resumed, delete_records = threading.Event(), threading.Event(), erasure.delete_records
 
-    def delete_when_resumed(connection, kinds, erased):
+    def pause_before_deleting_records(connection, kinds, erased):
         if person in erased.ids:
             checked.set()
             if connection.dialect.name == "postgresql":  # its transactions run on the event loop
@@ -200,7 +200,7 @@ async def test_hold_during_the_deletion_waits_and_is_refused(bank, monkeypatch, 
                 assert resumed.wait(60)
         return delete_records(connection, kinds, erased)
 
-    monkeypatch.setattr(erasure, "delete_records", delete_when_resumed)
+    monkeypatch.setattr(erasure, "delete_records", pause_before_deleting_records)
     erasing = asyncio.create_task(
         build_run(bank).run() if is_nightly else erase_subject(bank.books, KINDS, subject)
     )
