@@ -75,7 +75,7 @@ class _DirectoryScan:
     is_crowded: bool = False
     """Whether a late entry could sort below all of `recent`, and so go unnoticed."""
     searches: dict[bytes, EarlierPayments] = field(default_factory=dict)
-    """By account with a hit, in the order of their turns. The next pass repeats a lost search."""
+    """By account with a hit, in the order of their turns."""
     reported_ms: int = 0
     is_in_force: bool = False
 
@@ -307,7 +307,8 @@ class BackgroundScreening:
 
         def write_progress(connection: Connection) -> None:
             report_progress(connection, Progress(bank, now_ms, *scanned))
-            store_pass(connection, bank, state.full_pass)
+            if not state.searches:  # a successor must find the hits of unfinished ones again
+                store_pass(connection, bank, state.full_pass)
             screening_requests.delete_expired_requests(connection, now_ms - REQUEST_MARGIN_MS)
 
         await self._books.database.write_durably(write_progress)  # a successor relies on its time

@@ -11,7 +11,7 @@ from tallystick.services.compliance.restores.dormant_hits import reopen_cleared_
 from tallystick.services.compliance.screening.hits import clear_hit
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.fraud.payment_source import BEFORE_ALL, fetch_payments_after
-from tallystick.services.fraud.screening import late_screening
+from tallystick.services.fraud.screening import late_screening, rescreening
 from tallystick.services.fraud.screening.entries import ListEntry
 from tests.books.ledgers import ALDER
 from tests.books.settlement import Leg, Resolve, ResolveAction
@@ -56,6 +56,19 @@ async def test_unscreened_payments_are_found_behind_screened_ones(env, monkeypat
     assert pages.call_count == 1, "a long history must not delay the progress report"
     await env.bank.run_until_idle()
     assert await list_alerted_payments(env) == (await list_payments(env))[-5:-3]
+
+
+async def test_search_is_repeated_after_a_restart(env, monkeypatch):
+    monkeypatch.setattr(rescreening, "LATE_ENTRY_MS", -60_000)  # no entry counts as recent
+    monkeypatch.setattr(late_screening, "SEARCH_PAGE_PAYMENTS", 2)
+    await pay_bakery(env, unscreened=1, screened=3)
+    await env.bank.publish_list(VARNIK, BAKERY)
+    await env.bank.background.screen_directories()
+    assert await list_alerted_payments(env) == []
+    env.bank.restart()
+    await env.bank.screener.reload_lists()
+    await env.bank.run_until_idle()
+    assert await list_alerted_payments(env) == [(await list_payments(env))[-4]]
 
 
 async def test_payment_that_was_pending_is_found_where_it_was_ordered(env):
