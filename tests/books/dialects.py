@@ -14,6 +14,7 @@ DIALECT_TESTS = tuple(
         "books/payments/test_approval_storage.py",
         "books/people/test_authorship.py",
         "books/people/test_erasure.py",
+        "books/people/test_erasure_races.py",
         "books/people/test_retention.py::test_counterparty",
         "books/sync/test_fail_over.py",
         "books/sync/test_range_merger.py::test_merged_ranges",

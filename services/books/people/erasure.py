@@ -173,7 +173,8 @@ async def set_legal_hold(books: Books, person: PersonId, reason: str, now_ms: in
 
 def lock_protections(connection: Connection) -> None:
     """Make new legal holds, hits and cases wait until the transaction ends, so that none arrives
-    between an erasure's checks and its deletions.
+    between an erasure's checks and its deletions. The keys are destroyed only after that, so a
+    writer that has waited must check `is_erasure_recorded`.
     """
     lock_jobs(connection)
     lock_decisions(connection)

@@ -35,6 +35,7 @@ from tallystick.services.database.tables.cases import CASE_EVENTS
 from tallystick.services.database.visibility import Officer
 from tallystick.services.personal_data.authors import SUBJECT_MAX, pseudonymize_subject
 from tallystick.services.personal_data.person_keys import ID_BYTES
+from tallystick.services.personal_data.tables import is_erasure_recorded
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 TEXT_MAX: Final = 4_000
@@ -112,6 +113,8 @@ async def open_case(
 
     def write_case(connection: Connection) -> int:
         lock_access_log_head(connection, officer.bank)
+        if is_erasure_recorded(connection, person_id):
+            raise bad_field_error("No case was opened: this customer has just been erased.")
         if (case := find_open_case(connection, officer.bank, accounts, person_id)) is not None:
             key = CaseKey(officer.bank, case.number)
             _require_event_capacity(case)

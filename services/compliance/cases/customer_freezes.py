@@ -39,6 +39,7 @@ from tallystick.services.database.tables.gateway import MESSAGES
 from tallystick.services.database.tables.ledger import id_suffixes
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.personal_data.identifiers import ACCOUNT, CUSTOMER, NUMBER_MARK
+from tallystick.services.personal_data.tables import is_erasure_recorded
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched
 from tallystick.services.sql.session_monitor import FEATURE_LEVEL_0_5, is_earlier_release_connected
@@ -72,7 +73,7 @@ def freeze_customer(
     """Freeze all known accounts of a customer unless they are frozen, and return the hit's id.
 
     Raises:
-        Refused: The reason is empty, or the person has no account.
+        Refused: The reason is empty, or the person has no account or has just been erased.
     """
     ids, identifiers = vault.get_ids_and_identifiers(person)
     kinds = CUSTOMER, "iban:", NUMBER_MARK, ACCOUNT
@@ -80,6 +81,8 @@ def freeze_customer(
     if not marks or not reason.strip():
         raise bad_field_error("A freeze needs a reason, and the customer's IBAN or account number.")
     access_log.lock_access_log_head(connection, bank)
+    if is_erasure_recorded(connection, person):
+        raise bad_field_error("Nothing was frozen: this customer has just been erased.")
     for hit in hits.load_hits_for_people(connection, vault, bank, ids):
         if hit.state != "cleared" and hit.party.identifiers == marks:
             if hit.state == "confirmed" and marks[0].startswith(CUSTOMER):

@@ -41,7 +41,8 @@ from tallystick.services.personal_data.identifiers import (
     fold_text,
     name_identifier,
 )
-from tallystick.services.personal_data.vault import PersonId, Vault
+from tallystick.services.personal_data.tables import is_erasure_recorded
+from tallystick.services.personal_data.vault import PersonId, SubjectErased, Vault
 from tallystick.services.sql.batches import VALUES_PER_QUERY_MAX, batched
 from tallystick.services.sql.changes import Topic, announce, change_rows
 from tallystick.wallet.core.alert_facts import ROLE_FACT
@@ -365,10 +366,21 @@ def add_hit(
     now_ms: int,
     hit_id: bytes = b"",
 ) -> Hit:
-    """Store a new, open hit."""
+    """Store a new, open hit. The caller must hold the bank's lock (`lock_access_log_head`).
+
+    Raises:
+        SubjectErased: An erasure is about to destroy the party's key, and the hit with it. The
+            party then gets a new key, so the caller must try again.
+    """
+    person = vault.get_or_create_person(*party.marks)
+    if is_erasure_recorded(connection, person):
+        raise SubjectErased(
+            "cannot store a hit while its party is being erased; if this persists, run "
+            "`tallystick personal-data repair`"
+        )
     hit = Hit(
         id=hit_id or urandom(ID_BYTES),
-        person=vault.get_or_create_person(*party.marks),
+        person=person,
         state="open",
         found_ms=now_ms,
         party=msgspec.structs.replace(party, is_instant=False),

@@ -1,0 +1,115 @@
+"""A hit, freeze or case that arrives during an erasure is never stored under the erased key."""
+
+import asyncio
+import threading
+from functools import partial
+from unittest.mock import Mock
+
+import pytest
+from sqlalchemy import text
+from sqlalchemy.util import await_only
+
+from localnet.waiting import TIMEOUT_S, wait_until_async
+from tallystick.deploy.bank.record_kinds import KINDS
+from tallystick.network.wire.errors import Refused
+from tallystick.services.books.backup.key_reconciliation import check_key_consistency
+from tallystick.services.books.people import erasure
+from tallystick.services.compliance.cases.actions import open_case
+from tallystick.services.compliance.cases.customer_freezes import freeze_customer
+from tallystick.services.compliance.screening import hits
+from tallystick.services.database.store.access_log import lock_access_log_head
+from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
+from tallystick.services.personal_data.identifiers import iban_identifier
+from tallystick.services.personal_data.vault import SubjectErased
+from tests.books.hub_customers import ERIKA
+from tests.books.ledgers import ALDER
+from tests.unit.services.books.people.test_retention import advance, bank, build_run
+
+__all__ = ["bank"]  # fixtures
+
+PARTY = hits.ScreenedParty(ERIKA[0], "debtor", iban_identifier(ERIKA[1]))
+MATCH = hits.ListMatch("test", "7", b"7", ERIKA[0], 100, (), ())
+LOCK_WAITERS = text("SELECT count(*) FROM pg_locks WHERE NOT granted")
+
+
+def is_next_write_waiting(connection) -> bool:
+    """SQLite has one writer at a time, so there every other write waits."""
+    return connection.dialect.name == "sqlite" or bool(connection.scalar(LOCK_WAITERS))
+
+
+async def write_during_erasure(bank, monkeypatch, write, *, is_nightly: bool) -> asyncio.Task:
+    """Start `write(person)` after the checks of Erika's erasure, and let it end before her keys
+    are destroyed. Return its task.
+    """
+    await advance(bank)
+    await bank.database.write(lock_access_log_head, ALDER)  # creates the bank's log
+    (person,) = bank.vault.search_persons(ERIKA[1])
+    subject = (await erasure.load_subject_data(bank.books, KINDS, person)).subject
+    checked, arrived, written = threading.Event(), threading.Event(), threading.Event()
+    delete_records, destroy_keys = erasure.delete_records, bank.vault.destroy_keys
+
+    def delete_records_after_arrival(connection, kinds, erased):
+        if person in erased.ids:
+            checked.set()
+            if connection.dialect.name == "postgresql":  # its transactions run on the event loop
+                assert await_only(asyncio.to_thread(arrived.wait, TIMEOUT_S))
+            else:
+                assert arrived.wait(TIMEOUT_S)
+        return delete_records(connection, kinds, erased)
+
+    def destroy_keys_after_write(ids):
+        assert person not in ids or written.wait(TIMEOUT_S)
+        return destroy_keys(ids)
+
+    monkeypatch.setattr(erasure, "delete_records", delete_records_after_arrival)
+    monkeypatch.setattr(bank.vault, "destroy_keys", destroy_keys_after_write)
+    erasing = asyncio.create_task(
+        build_run(bank).run() if is_nightly else erasure.erase_subject(bank.books, KINDS, subject)
+    )
+    assert await asyncio.to_thread(checked.wait, TIMEOUT_S)
+    writes = Mock(wraps=bank.database.write_durably)
+    monkeypatch.setattr(bank.database, "write_durably", writes)
+    writing = asyncio.create_task(write(person))
+    writing.add_done_callback(lambda _: written.set())
+
+    async def has_write_arrived() -> bool:
+        return writing.done() or (writes.called and await bank.database.read(is_next_write_waiting))
+
+    await wait_until_async(has_write_arrived)
+    arrived.set()
+    await erasing
+    assert not bank.vault.search_persons(ERIKA[1])
+    return writing
+
+
+@pytest.mark.parametrize("is_nightly", [True, False])
+async def test_hit_waits_and_is_recorded_under_a_new_key(bank, monkeypatch, is_nightly):
+    async def record_hit(_=None):
+        findings = [Finding(ALDER, PARTY, (MATCH,), None)]
+        await bank.database.write_durably(record_findings, bank.vault, findings, 1)
+
+    recording = await write_during_erasure(bank, monkeypatch, record_hit, is_nightly=is_nightly)
+    with pytest.raises(SubjectErased):
+        await recording
+    await record_hit()  # as the fraud service does after every `OperationalError`
+    (hit,) = await bank.database.read(hits.list_uncleared_hits, bank.vault, ALDER)
+    assert hit.party == PARTY
+    assert await check_key_consistency(bank.books) == []
+
+
+async def test_freeze_waits_and_is_refused(bank, monkeypatch):
+    async def freeze(person):
+        await bank.database.write_durably(
+            freeze_customer, bank.vault, ALDER, person, name="", author="", reason="law", now_ms=1
+        )
+
+    freezing = await write_during_erasure(bank, monkeypatch, freeze, is_nightly=True)
+    with pytest.raises(Refused, match="has just been erased"):
+        await freezing
+
+
+async def test_case_waits_and_is_refused(bank, monkeypatch):
+    open_officer_case = partial(open_case, bank.books, bank.officer, reason="a tip", now_ms=1)
+    opening = await write_during_erasure(bank, monkeypatch, open_officer_case, is_nightly=False)
+    with pytest.raises(Refused, match="has just been erased"):
+        await opening
