@@ -344,16 +344,18 @@ def _start_scan(
     previous: _DirectoryScan | None,
     recent_since: bytes,
 ) -> _DirectoryScan:
-    """Resume the stored pass after a restart, or else begin one where the last one stands."""
+    """Resume the stored pass after a restart, or else begin one where the last one stands.
+
+    Unfinished searches continue, because their entries may be removed before the pass returns.
+    """
     basis = lists.digest, lists.threshold, read_restored_ms(connection)
     recent = bank_parties.read_newest_entry_ids(connection, bank, NEWEST_MAX)
     last_pass = previous.full_pass if previous else load_pass(connection, bank)
     if previous is None and last_pass is not None and last_pass.basis == basis:
         return _DirectoryScan(lists, last_pass, recent, missed_after=last_pass.additions_after)
     origin = (last_pass.cursor if last_pass else None) or b""
-    return _DirectoryScan(
-        lists, DirectoryPass(basis, origin, origin, additions_after=recent_since), recent
-    )
+    new_pass = DirectoryPass(basis, origin, origin, additions_after=recent_since)
+    return _DirectoryScan(lists, new_pass, recent, searches=previous.searches if previous else {})
 
 
 async def _match_parties(

@@ -2,7 +2,7 @@
 
 from unittest.mock import Mock
 
-from sqlalchemy import delete
+from sqlalchemy import delete, update
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.transactions import Instruction
@@ -13,6 +13,7 @@ from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.fraud.payment_source import BEFORE_ALL, fetch_payments_after
 from tallystick.services.fraud.screening import late_screening, rescreening
 from tallystick.services.fraud.screening.entries import ListEntry
+from tallystick.services.personal_data.payee_directory import PAYEES
 from tests.books.ledgers import ALDER
 from tests.books.settlement import Leg, Resolve, ResolveAction
 from tests.unit.services.fraud.screening.assessment_bank import env, sign_transaction
@@ -67,6 +68,18 @@ async def test_search_is_repeated_after_a_restart(env, monkeypatch):
     assert await list_alerted_payments(env) == []
     env.bank.restart()
     await env.bank.screener.reload_lists()
+    await env.bank.run_until_idle()
+    assert await list_alerted_payments(env) == [(await list_payments(env))[-4]]
+
+
+async def test_search_continues_after_a_list_change_although_its_entry_is_gone(env, monkeypatch):
+    monkeypatch.setattr(late_screening, "SEARCH_PAGE_PAYMENTS", 2)
+    await pay_bakery(env, unscreened=1, screened=3)
+    await env.bank.publish_list(VARNIK, BAKERY)
+    await env.bank.background.screen_directories()
+    removal = update(PAYEES).values(ended_by="anna", ended_ms=1)
+    await env.bank.books.database.write(lambda connection: connection.execute(removal).rowcount)
+    await env.bank.publish_list(VARNIK, BAKERY, ListEntry("9", "organization", "Quovyx Mining"))
     await env.bank.run_until_idle()
     assert await list_alerted_payments(env) == [(await list_payments(env))[-4]]
 
