@@ -75,18 +75,22 @@ async def erase_and_certify(
         ScrubFailed: The person was erased and the certificate was written, but traces remain.
     """
     check_writable(file, replace=False)
-    data = await erasure.load_subject_data(books, kinds, person, choice)
-    affected = data.shared.add_to(data.subject)
-    now = datetime.now(UTC)
-    retention = settings.keep_years, now.date()
-    obstacles = data.find_erasure_blockers(*retention) or await books.database.read(
-        erasure.find_confidential_blockers, books.keys, kinds, affected, *retention
-    )
-    if not (data.subject.ids or data.shared.own_records):
-        obstacles.append("all these records are also those of the account's listed holder")
-    if obstacles:
-        raise ErasureForbidden(obstacles)
-    _check_request_reference(request_reference, affected.identifiers)
+    today = datetime.now(UTC).date()
+
+    async def load_if_erasable() -> SubjectData:
+        data = await erasure.load_subject_data(books, kinds, person, choice)
+        affected, retention = data.shared.add_to(data.subject), (settings.keep_years, today)
+        obstacles = data.find_erasure_blockers(*retention) or await books.database.read(
+            erasure.find_confidential_blockers, books.keys, kinds, affected, *retention
+        )
+        if not (data.subject.ids or data.shared.own_records):
+            obstacles.append("all these records are also those of the account's listed holder")
+        if obstacles:
+            raise ErasureForbidden(obstacles)
+        return data
+
+    data = await load_if_erasable()
+    _check_request_reference(request_reference, data.shared.add_to(data.subject).identifiers)
     signing_credentials = settings.tls_key.read_bytes(), settings.tls_certificate.read_bytes()
     network = genesis_hash(books.genesis).hex()
     certificate = ErasureStatement(
@@ -94,7 +98,8 @@ async def erase_and_certify(
     )
     # Check the signing key before erasing anything.
     sign_erasure_certificate(certificate, *signing_credentials)
-    confirm(data, now.date())
+    confirm(data, today)
+    await load_if_erasable()  # a payment may have arrived while the operator read the prompt
     await log_access(books, "erasure", person)
     scrub_error = None
     try:

@@ -1,7 +1,8 @@
-"""A hit, freeze or case that arrives during an erasure is never stored under the erased key."""
+"""What arrives during an erasure is never stored under the erased key."""
 
 import asyncio
 import threading
+from datetime import UTC, datetime
 from functools import partial
 from unittest.mock import Mock
 
@@ -13,7 +14,7 @@ from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.backup.key_reconciliation import check_key_consistency
-from tallystick.services.books.people import erasure
+from tallystick.services.books.people import certified_erasure, erasure
 from tallystick.services.compliance.cases.actions import open_case
 from tallystick.services.compliance.cases.customer_freezes import freeze_customer
 from tallystick.services.compliance.screening import hits
@@ -23,7 +24,7 @@ from tallystick.services.personal_data.identifiers import iban_identifier
 from tallystick.services.personal_data.vault import SubjectErased
 from tests.books.hub_customers import ERIKA
 from tests.books.ledgers import ALDER
-from tests.unit.services.books.people.test_retention import advance, bank, build_run
+from tests.unit.services.books.people.test_retention import YEAR_MS, advance, bank, build_run, pay
 
 __all__ = ["bank"]  # fixtures
 
@@ -113,3 +114,25 @@ async def test_case_waits_and_is_refused(bank, monkeypatch):
     opening = await write_during_erasure(bank, monkeypatch, open_officer_case, is_nightly=False)
     with pytest.raises(Refused, match="has just been erased"):
         await opening
+
+
+async def test_payment_during_the_prompt_prevents_the_erasure(bank, monkeypatch, tmp_path):
+    await advance(bank, 3 * YEAR_MS)
+    clock = Mock(now=Mock(return_value=datetime.fromtimestamp(bank.ledger.now_ms / 1_000, UTC)))
+    monkeypatch.setattr(certified_erasure, "datetime", clock)
+    monkeypatch.setattr(certified_erasure, "sign_erasure_certificate", Mock(return_value=b""))
+    load_subject_data, confirm = erasure.load_subject_data, Mock()
+
+    async def load_after_payment(*arguments):
+        if confirm.called:
+            await pay(bank, ERIKA)
+        return await load_subject_data(*arguments)
+
+    monkeypatch.setattr(erasure, "load_subject_data", load_after_payment)
+    (person,) = bank.vault.search_persons(ERIKA[1])
+    with pytest.raises(certified_erasure.ErasureForbidden, match="must be retained until"):
+        await certified_erasure.erase_and_certify(
+            bank.books, Mock(keep_years=1), KINDS, person, tmp_path / "certificate", "", confirm
+        )
+    assert confirm.called
+    assert bank.vault.search_persons(ERIKA[1])
