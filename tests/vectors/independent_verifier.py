@@ -143,9 +143,11 @@ class IndependentVerifier:
 
     def receipt(self, receipt: list[Any]) -> int:
         """Run every check in section 9 and return the transaction's status."""
-        version, raw, outcome, transaction_path, outcome_path, block = receipt
+        version, raw, outcome, transaction_path, outcome_path, block = receipt[:6]
         header, result, certificate, anchor, epochs = block
-        assert version == 1
+        assert (version, len(receipt), len(outcome)) in ((1, 6, 15), (2, 7, 17))
+        if version == 2 and receipt[6] is not None:
+            assert sha256(b"\x00" + msgspec.msgpack.encode(receipt[6])).digest() == outcome[16]
         self.verify_epochs(epochs)
         link = self.compute_link(header, result)
         if anchor is None:

@@ -21,6 +21,7 @@ from eth_account.messages import encode_typed_data
 from eth_utils.crypto import keccak
 
 import formats
+import receipt_vectors
 from tallystick.network.proofs.json_format import receipt_from_bytes
 from tallystick.network.proofs.receipts import RECEIPT
 from tallystick.network.proofs.state_records import record_from_bytes, verify_record
@@ -40,6 +41,16 @@ from tests.vectors.independent_verifier import (
 )
 
 RECEIPTS = ("receipt_settled", "receipt_rejected", "receipt_anchored", "receipt_epoch_1")
+
+
+def load_receipt(name: str) -> bytes:
+    """Return a published receipt. The newest protocol level issues those of version 2."""
+    if name != "version_2":
+        return bytes.fromhex(PUBLISHED["block"][name])
+    cases = msgspec.json.decode(receipt_vectors.VECTORS.read_bytes())["receipts"]
+    files = {case["name"]: case.get("file") for case in cases}
+    file = files["version 2: a payment settles, with its findings"]
+    return RECEIPT.encode(receipt_from_bytes(file.encode()))
 
 
 def test_generated_vectors_match_published_file() -> None:
@@ -115,11 +126,13 @@ def test_independent_verifier_accepts_published_receipts(name: str) -> None:
     )
 
 
-@pytest.mark.parametrize("name", RECEIPTS)
+@pytest.mark.parametrize("name", [*RECEIPTS, "version_2"])
 def test_both_verifiers_reject_corrupted_receipts(name: str) -> None:
     """The project's verifier and the independent one must both reject every corrupted receipt."""
-    reader, original = IndependentVerifier(PUBLISHED), bytes.fromhex(PUBLISHED["block"][name])
+    reader, original = IndependentVerifier(PUBLISHED), load_receipt(name)
     genesis = genesis_from_json(PUBLISHED["genesis"]["file"].encode())
+    assert reader.receipt(msgspec.msgpack.decode(original))
+    assert verify_receipt(RECEIPT.decode(original), genesis).ok
     expected_errors = (
         AssertionError,
         ValueError,
