@@ -11,6 +11,7 @@ from localnet.aged_ledger import add_block_hashes, generate_hashes
 from localnet.waiting import wait_until_async
 from tallystick.common.background_tasks import cancel_and_wait
 from tallystick.common.errors import OperationalError
+from tallystick.contracts.protocol_levels import LEVEL_KEY, NEWEST, decode_level
 from tallystick.network.proofs.merkle import Log, leaf_hash
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.wire.vote_signing import Phase
@@ -22,9 +23,10 @@ from tallystick.node.core.ledger.write_buffer import WriteBuffer
 from tallystick.node.storage import history_index
 from tallystick.node.storage.history_index import INDEX_FILE, HistoryIndexFile
 from tallystick.node.storage.memory_store import MemoryStore
+from tests.sim.first_level import build_network_name
 from vectors.examples import example_genesis
 
-GENESIS = example_genesis()
+GENESIS = replace(example_genesis(), name=build_network_name(0, NEWEST))
 RECENT_LEAVES = 300
 START_ROWS_MAX = RECENT_LEAVES + 2 * GROUP_LEAVES
 
@@ -130,6 +132,7 @@ def test_start_and_proofs_cost_no_more_with_ten_times_the_blocks(tmp_path_factor
         start_ledger(store, folder)
         ledger = start_ledger(store, folder)
         assert store.hashes_read <= START_ROWS_MAX
+        assert decode_level(ledger.state.record(LEVEL_KEY)).number == NEWEST
         store.hashes_read = 0
         add_empty_blocks(ledger, GROUP_LEAVES)
         assert store.hashes_read == 0
