@@ -14,6 +14,7 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.contracts.aml.rule_outcome import HOLD
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.governance_records import GOVERNOR
 from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire import bounds
@@ -464,7 +465,7 @@ def read_documented_powers(party):
 
 
 @pytest.mark.parametrize("party", PARTIES)
-@pytest.mark.parametrize("level", [pytest.param(9, marks=pytest.mark.long), 10])
+@pytest.mark.parametrize("level", [pytest.param(9, marks=pytest.mark.long), NEWEST])
 def test_one_party_achieves_only_its_own_powers(level, party):
     assert find_powers(level, party) == POWERS[party] - (set() if level > 9 else {BLOCKS_FREE})
 
