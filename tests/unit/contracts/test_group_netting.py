@@ -222,7 +222,9 @@ def test_funded_cycle_settles_within_one_block_per_debtor(
     banks = BanksLedger([0] * debtors, level)
     instructions = queue_together(banks, payments)
     settled = run_until_idle(banks)
-    assert max(settled[instructions[position].id] for position in positions) <= debtors
+    cycle_ids = {instructions[position].id for position in positions}
+    assert cycle_ids <= settled.keys(), "the cycle did not settle"
+    assert max(settled[id_] for id_ in cycle_ids) <= debtors
 
 
 def test_funded_cycle_settles_despite_oversized_queues() -> None:
