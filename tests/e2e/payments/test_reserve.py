@@ -112,6 +112,8 @@ async def test_supply_stays_backed_and_each_withdrawal_ends_once_under_faults(
         backups.append(instance.back_up())
         await instance.run_pass()
         await resume(*rng.choice(suspended[-2:]))
+        if number % 2 == 0:  # the rival finds a payout that the RTGS has yet to execute
+            await rival.run_pass()
         rtgs.poll()
         assert await reserve.fetch_surplus_minor() >= surplus_minor
         if number % 3 == 0:
