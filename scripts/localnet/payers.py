@@ -20,6 +20,8 @@ from localnet.bulk_client import (
 )
 from localnet.errors import ScriptError
 from localnet.network import LocalNetwork
+from localnet.waiting import wait_until_async
+from tallystick.network.proofs.receipts import Outcome
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.keys.signers import LocalSigner
@@ -118,7 +120,11 @@ class PaymentClients:
         """Resubmit every accepted payment to a different node, and return the reason codes by body
         id.
         """
-        reasons: dict[bytes, int] = {}
+        outcomes = await self._fetch_final_outcomes()
+        return {body_id: outcome.reason for body_id, outcome in outcomes.items()}
+
+    async def _fetch_final_outcomes(self) -> dict[bytes, Outcome]:
+        outcomes: dict[bytes, Outcome] = {}
         by_bank: dict[str, list[bytes]] = {bank: [] for bank in self.banks}
         owners = {self.accounts[bank][0]: bank for bank in self.banks}
         for raw in self.accepted.values():
@@ -129,11 +135,8 @@ class PaymentClients:
                 for start in range(0, len(by_bank[bank]), 200):
                     batch = by_bank[bank][start : start + 200]
                     reply = await client.submit(batch, FINAL, 20_000)
-                    reasons |= {
-                        body_id: outcome.reason
-                        for body_id, outcome in decode_outcomes(reply).items()
-                    }
-        return reasons
+                    outcomes |= decode_outcomes(reply)
+        return outcomes
 
     async def confirm_accepted_settled(self) -> int:
         """Check that every payment accepted since the last call has settled, and return their
@@ -148,6 +151,24 @@ class PaymentClients:
                 f"{len(lost)} accepted payments did not settle: {', '.join(lost[:5])}"
             )
         return len(snapshot.accepted)
+
+    async def assert_settled_without_resubmission(self) -> None:
+        """Assert that the network has settled every accepted payment by itself.
+
+        A resubmission would settle a lost payment, so this first waits until no node has work.
+        """
+
+        async def fetch_idle_height() -> int:
+            statuses = [
+                await asyncio.to_thread(self.network.status, name) for name in self.network.members
+            ]
+            is_idle = not any(status["pool_size"] for status in statuses)
+            return max(status["height"] for status in statuses) if is_idle else 0
+
+        idle_height = await wait_until_async(fetch_idle_height, "payments stay in a mempool")
+        outcomes = await self._fetch_final_outcomes()
+        lost_count = sum(outcome.height > idle_height for outcome in outcomes.values())
+        assert not lost_count, f"{lost_count} accepted payments were lost until resubmitted"
 
     async def assert_no_accepted_payment_lost(self) -> None:
         """Assert that every accepted payment has settled and that all running nodes reach the same

@@ -43,6 +43,7 @@ async def test_sigkill_under_load_loses_no_accepted_payment(
     stop.set()
     await asyncio.gather(*payers)
 
+    await workload.assert_settled_without_resubmission()
     await workload.assert_no_accepted_payment_lost()
 
 
