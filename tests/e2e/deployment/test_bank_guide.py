@@ -25,6 +25,7 @@ from tallystick.deploy.bank.units import build_units
 from tallystick.deploy.systemd.installed_units import UNITS_DIR
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.iso.config import load_config as load_gateway_config
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.deployment.party_machines import Machine, create_machines, find_unavailable_reason
 
@@ -193,6 +194,9 @@ def test_guide_prints_its_output_and_delivers_payment(banks: Banks) -> None:
         "the other bank's hub did not get the message",
     )
     assert "reviewers: Carla Diaz, Erin Okafor." in banks.output
+    gateway = load_gateway_config(banks.path("bank-a", "iso/iso.toml"))
+    assert gateway.safe_refunds
+    assert gateway.hold_back_hits
 
 
 def test_payment_to_listed_party_opens_case_and_does_not_settle(banks: Banks) -> None:
