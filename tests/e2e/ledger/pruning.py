@@ -24,5 +24,6 @@ def prune_all_blocks(network: LocalNetwork, clock: VirtualClock | None) -> None:
         lambda: all(status["first"] > height for status in network.fetch_statuses()),
         f"the validators did not prune block {height}",
         RETENTION_S + TIMEOUT_S,
+        ignoring=ConnectionError,  # the jump can time out a connection that is being opened
         interval_s=0.5,
     )
