@@ -24,7 +24,7 @@ from tallystick.services.personal_data.identifiers import iban_identifier
 from tallystick.services.personal_data.vault import SubjectErased
 from tests.books.hub_customers import ERIKA
 from tests.books.ledgers import ALDER
-from tests.unit.services.books.people.test_retention import YEAR_MS, advance, bank, build_run, pay
+from tests.unit.services.books.people.retention_bank import YEAR_MS, advance, bank, build_run, pay
 
 __all__ = ["bank"]  # fixtures
 

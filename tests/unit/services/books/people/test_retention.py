@@ -12,7 +12,6 @@ from sqlalchemy.util import await_only
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.common.time_units import DAY_MS
-from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.network.wire.transactions import Restrict
 from tallystick.network.wire.transactions.controls import RestrictionFlag
@@ -21,7 +20,7 @@ from tallystick.services.books.backup.key_reconciliation import check_key_consis
 from tallystick.services.books.people import erasure, purge, retention_rules
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.books.people.payee_directory import add_payees
-from tallystick.services.books.people.retention import GRACE_MS, RetentionRun
+from tallystick.services.books.people.retention import GRACE_MS
 from tallystick.services.books.people.retention_rules import Obstacle
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.services.compliance.alerts import AlertSource, NewAlert, raise_alerts
@@ -29,40 +28,15 @@ from tallystick.services.compliance.screening import hits
 from tallystick.services.database.tables.gateway import MESSAGES
 from tallystick.services.database.tables.restores import RESTORES
 from tallystick.services.database.tables.screening import HITS
-from tallystick.services.iso.store.needed_messages import has_needed_messages
 from tallystick.services.iso.store.outbox_store import OutboxEntry, add_entries
 from tallystick.services.personal_data.identifiers import iban_identifier, ledger_account_identifier
-from tests.books.hub_customers import BAKER, ERIKA, MAX, make_order, open_hub_bank
+from tests.books.hub_customers import BAKER, ERIKA, MAX
 from tests.books.ledgers import ALDER
 from tests.books.purges import purge_now
 from tests.unit.network.iso20022 import samples
+from tests.unit.services.books.people.retention_bank import YEAR_MS, advance, bank, build_run, pay
 
-YEAR_MS = 367 * DAY_MS
-
-
-@pytest.fixture
-async def bank(database, tmp_path, request):
-    """A bank whose customer Erika has paid the baker."""
-    level = getattr(request, "param", NEWEST)
-    async with open_hub_bank(database, tmp_path, level=level) as bank:
-        await pay(bank, ERIKA)
-        yield bank
-
-
-async def pay(bank, debtor, creditor=BAKER) -> None:
-    order = make_order(debtor, 10, creditor)
-    await bank.pay(order)
-    await bank.answer(order, "ACSC")
-
-
-async def advance(bank, duration_ms=YEAR_MS) -> None:
-    bank.ledger.now_ms += duration_ms
-    bank.ledger.seal()
-    await bank.catch_up()
-
-
-def build_run(bank, check=has_needed_messages, **options) -> RetentionRun:
-    return RetentionRun(bank.books, KINDS, check, 1, bank.ledger.now_ms, **options)
+__all__ = ["bank"]  # fixtures
 
 
 def list_known(bank) -> list[tuple[str, str]]:
