@@ -10,6 +10,7 @@ import msgspec
 from sqlalchemy import Connection, delete, insert, select
 
 from tallystick.services.database.tables.screening import SCANS
+from tallystick.services.fraud.screening.late_screening import EarlierPayments
 
 
 class DirectoryPass(msgspec.Struct):
@@ -26,6 +27,10 @@ class DirectoryPass(msgspec.Struct):
     completed_ms: int | None = None
     additions_after: bytes = b""
     """Entries after this id may have been added behind the pass, and not have been screened."""
+    searches: dict[bytes, EarlierPayments] = {}
+    """The unfinished ones, by account with a hit, in the order of their turns. Each is stored with
+    its hit and handed to the next pass, because its entry may be removed before a pass returns.
+    """
 
     def advance(self, cursor: bytes | None, count: int, now_ms: int) -> bool:
         """Record a screened page, whose `cursor` is None at the end of the directory. Return
@@ -56,6 +61,6 @@ def load_pass(connection: Connection, bank: int) -> DirectoryPass | None:
 
 
 def store_pass(connection: Connection, bank: int, state: DirectoryPass) -> None:
-    """Store a pass, whose hits must already be durable."""
+    """Store a pass, whose hits must be durable or in the same transaction."""
     connection.execute(delete(SCANS).filter_by(bank=bank))
     connection.execute(insert(SCANS), {"bank": bank, "content": msgspec.msgpack.encode(state)})

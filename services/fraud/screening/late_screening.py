@@ -7,9 +7,9 @@ are screened again when its directory entry has a hit, because the name or the l
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
 from typing import Any, Final
 
+import msgspec
 from sqlalchemy import Row, select
 
 from tallystick.common.clock import unix_ms
@@ -52,8 +52,7 @@ async def screen_ordered_payments(screener: Screener, payments: Sequence[Observe
         await _screen_payments_at_positions(screener, bank, positions)
 
 
-@dataclass(slots=True)
-class EarlierPayments:
+class EarlierPayments(msgspec.Struct):
     """A search for the bank's latest payments from or to an account that settled without a result.
 
     It may have to read the account's whole history, so the caller advances it one page at a time.
@@ -61,22 +60,22 @@ class EarlierPayments:
 
     bank: int
     account: bytes
-    _before: int | None = None
-    _found_count: int = 0
+    before: int | None = None
+    found_count: int = 0
 
     async def screen_page(self, screener: Screener) -> bool:
         """Screen those of the next page, and return whether the search must continue."""
         run_query = screener.books.run_query
-        page = await run_query(_find_settled_positions, self.bank, self.account, self._before)
+        page = await run_query(_find_settled_positions, self.bank, self.account, self.before)
         if not page:
             return False
         origins = await run_query(_find_ordering_positions, page)
         unscreened = await run_query(find_unscreened_positions, self.bank, origins)
-        latest = sorted(unscreened, reverse=True)[: EARLIER_PAYMENTS_MAX - self._found_count]
+        latest = sorted(unscreened, reverse=True)[: EARLIER_PAYMENTS_MAX - self.found_count]
         await _screen_payments_at_positions(screener, self.bank, latest)
-        self._before = page[-1]
-        self._found_count += len(latest)
-        return len(page) == SEARCH_PAGE_PAYMENTS and self._found_count < EARLIER_PAYMENTS_MAX
+        self.before = page[-1]
+        self.found_count += len(latest)
+        return len(page) == SEARCH_PAGE_PAYMENTS and self.found_count < EARLIER_PAYMENTS_MAX
 
 
 async def _screen_payments_at_positions(

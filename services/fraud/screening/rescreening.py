@@ -74,8 +74,6 @@ class _DirectoryScan:
     """The cursor through the entries that were added in bulk, or while no service ran."""
     is_crowded: bool = False
     """Whether a late entry could sort below all of `recent`, and so go unnoticed."""
-    searches: dict[bytes, EarlierPayments] = field(default_factory=dict)
-    """By account with a hit, in the order of their turns."""
     reported_ms: int = 0
     is_in_force: bool = False
 
@@ -102,7 +100,7 @@ class _DirectoryScan:
     @property
     def has_more(self) -> bool:
         has_cursor = (self.full_pass.cursor, self.missed_after) != (None, None)
-        return has_cursor or bool(self.added or self.searches)
+        return has_cursor or bool(self.added or self.full_pass.searches)
 
     @property
     def completed_ms(self) -> int | None:
@@ -239,7 +237,7 @@ class BackgroundScreening:
         if scan.missed_after is None and not (scan.added or scan.is_crowded):
             scan.full_pass.additions_after = recent_since
         await self._advance_pass(bank, scan)
-        await self._advance_search(scan)
+        await self._advance_search(scan.full_pass.searches)
         await self._report_progress(bank, scan)
 
     async def _advance_pass(self, bank: int, scan: _DirectoryScan) -> None:
@@ -255,12 +253,12 @@ class BackgroundScreening:
                 scan.reported_ms = 0  # report the completion immediately
                 log.info("directory screened", bank=bank, entries=state.screened)
 
-    async def _advance_search(self, scan: _DirectoryScan) -> None:
-        if search := next(iter(scan.searches.values()), None):
+    async def _advance_search(self, searches: dict[bytes, EarlierPayments]) -> None:
+        if search := next(iter(searches.values()), None):
             has_more = await search.screen_page(self._screener)
-            del scan.searches[search.account]
+            del searches[search.account]
             if has_more:
-                scan.searches[search.account] = search
+                searches[search.account] = search
 
     async def _screen_page(
         self, bank: int, scan: _DirectoryScan, after: bytes
@@ -278,12 +276,14 @@ class BackgroundScreening:
         if not (findings := await _match_parties(self._screener, bank, scan.lists, parties)):
             return
 
-        def write_findings(connection: Connection) -> list[bytes]:
+        def write_findings(connection: Connection) -> None:
             record_findings(connection, self._vault, findings, self._clock_ms())
-            return list_suspect_accounts(connection, self._vault, findings)
+            if accounts := list_suspect_accounts(connection, self._vault, findings):
+                for account in accounts:
+                    scan.full_pass.searches[account] = EarlierPayments(bank, account)
+                store_pass(connection, bank, scan.full_pass)
 
-        for account in await self._books.database.write_durably(write_findings):
-            scan.searches[account] = EarlierPayments(bank, account)
+        await self._books.database.write_durably(write_findings)
 
     async def _report_progress(self, bank: int, state: _DirectoryScan) -> None:
         """Store a scan's progress and delete expired requests, once per interval and as soon as
@@ -307,8 +307,7 @@ class BackgroundScreening:
 
         def write_progress(connection: Connection) -> None:
             report_progress(connection, Progress(bank, now_ms, *scanned))
-            if not state.searches:  # a successor must find the hits of unfinished ones again
-                store_pass(connection, bank, state.full_pass)
+            store_pass(connection, bank, state.full_pass)
             screening_requests.delete_expired_requests(connection, now_ms - REQUEST_MARGIN_MS)
 
         await self._books.database.write_durably(write_progress)  # a successor relies on its time
@@ -344,18 +343,16 @@ def _start_scan(
     previous: _DirectoryScan | None,
     recent_since: bytes,
 ) -> _DirectoryScan:
-    """Resume the stored pass after a restart, or else begin one where the last one stands.
-
-    Unfinished searches continue, because their entries may be removed before the pass returns.
-    """
+    """Resume the stored pass after a restart, or else begin one where the last one stands."""
     basis = lists.digest, lists.threshold, read_restored_ms(connection)
     recent = bank_parties.read_newest_entry_ids(connection, bank, NEWEST_MAX)
     last_pass = previous.full_pass if previous else load_pass(connection, bank)
     if previous is None and last_pass is not None and last_pass.basis == basis:
         return _DirectoryScan(lists, last_pass, recent, missed_after=last_pass.additions_after)
     origin = (last_pass.cursor if last_pass else None) or b""
-    new_pass = DirectoryPass(basis, origin, origin, additions_after=recent_since)
-    return _DirectoryScan(lists, new_pass, recent, searches=previous.searches if previous else {})
+    searches = last_pass.searches if last_pass else {}
+    new_pass = DirectoryPass(basis, origin, origin, additions_after=recent_since, searches=searches)
+    return _DirectoryScan(lists, new_pass, recent)
 
 
 async def _match_parties(

@@ -2,8 +2,10 @@
 
 from unittest.mock import Mock
 
+import pytest
 from sqlalchemy import delete, update
 
+from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.transactions import Instruction
 from tallystick.network.wire.transactions.codec import TRANSACTION
@@ -11,7 +13,7 @@ from tallystick.services.compliance.restores.dormant_hits import reopen_cleared_
 from tallystick.services.compliance.screening.hits import clear_hit
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.fraud.payment_source import BEFORE_ALL, fetch_payments_after
-from tallystick.services.fraud.screening import late_screening, rescreening
+from tallystick.services.fraud.screening import late_screening
 from tallystick.services.fraud.screening.entries import ListEntry
 from tallystick.services.personal_data.payee_directory import PAYEES
 from tests.books.ledgers import ALDER
@@ -59,27 +61,23 @@ async def test_unscreened_payments_are_found_behind_screened_ones(env, monkeypat
     assert await list_alerted_payments(env) == (await list_payments(env))[-5:-3]
 
 
-async def test_search_is_repeated_after_a_restart(env, monkeypatch):
-    monkeypatch.setattr(rescreening, "LATE_ENTRY_MS", -60_000)  # no entry counts as recent
+@pytest.mark.parametrize("events", [["restart"], ["new list"], ["restart", "new list"]], ids=str)
+async def test_search_continues_although_its_entry_is_gone(env, monkeypatch, events):
     monkeypatch.setattr(late_screening, "SEARCH_PAGE_PAYMENTS", 2)
     await pay_bakery(env, unscreened=1, screened=3)
     await env.bank.publish_list(VARNIK, BAKERY)
-    await env.bank.background.screen_directories()
-    assert await list_alerted_payments(env) == []
-    env.bank.restart()
-    await env.bank.screener.reload_lists()
-    await env.bank.run_until_idle()
-    assert await list_alerted_payments(env) == [(await list_payments(env))[-4]]
-
-
-async def test_search_continues_after_a_list_change_although_its_entry_is_gone(env, monkeypatch):
-    monkeypatch.setattr(late_screening, "SEARCH_PAGE_PAYMENTS", 2)
-    await pay_bakery(env, unscreened=1, screened=3)
-    await env.bank.publish_list(VARNIK, BAKERY)
-    await env.bank.background.screen_directories()
+    with monkeypatch.context() as patch:  # the step fails as soon as the hit is stored
+        patch.setattr(late_screening, "_find_settled_positions", Mock(side_effect=OperationalError))
+        with pytest.raises(OperationalError):
+            await env.bank.background.screen_directories()
     removal = update(PAYEES).values(ended_by="anna", ended_ms=1)
     await env.bank.books.database.write(lambda connection: connection.execute(removal).rowcount)
-    await env.bank.publish_list(VARNIK, BAKERY, ListEntry("9", "organization", "Quovyx Mining"))
+    if "restart" in events:
+        env.bank.restart()
+        await env.bank.screener.reload_lists()
+    if "new list" in events:
+        await env.bank.publish_list(VARNIK, BAKERY, ListEntry("9", "organization", "Quovyx Mining"))
+    assert await list_alerted_payments(env) == []
     await env.bank.run_until_idle()
     assert await list_alerted_payments(env) == [(await list_payments(env))[-4]]
 
