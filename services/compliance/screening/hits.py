@@ -42,7 +42,7 @@ from tallystick.services.personal_data.identifiers import (
     name_identifier,
 )
 from tallystick.services.personal_data.tables import is_erasure_recorded
-from tallystick.services.personal_data.vault import PersonId, SubjectErased, Vault
+from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import VALUES_PER_QUERY_MAX, batched
 from tallystick.services.sql.changes import Topic, announce, change_rows
 from tallystick.wallet.core.alert_facts import ROLE_FACT
@@ -366,18 +366,13 @@ def add_hit(
     now_ms: int,
     hit_id: bytes = b"",
 ) -> Hit:
-    """Store a new, open hit. The caller must hold the bank's lock (`lock_access_log_head`).
-
-    Raises:
-        SubjectErased: An erasure is about to destroy the party's key, and the hit with it. The
-            party then gets a new key, so the caller must try again.
-    """
+    """Store a new, open hit. The caller must hold the bank's lock (`lock_access_log_head`)."""
     person = vault.get_or_create_person(*party.marks)
-    if is_erasure_recorded(connection, person):
-        raise SubjectErased(
-            "cannot store a hit while its party is being erased; if this persists, run "
-            "`tallystick personal-data repair`"
-        )
+    while is_erasure_recorded(connection, person):
+        # The erasure has committed, so this key is due to be destroyed, and would take the hit with
+        # it. The erasure may have been interrupted, so screening does not wait for it.
+        vault.destroy_keys([person])
+        person = vault.get_or_create_person(*party.marks)
     hit = Hit(
         id=hit_id or urandom(ID_BYTES),
         person=person,

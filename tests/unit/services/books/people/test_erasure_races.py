@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from copy import copy
 from datetime import UTC, datetime
 from functools import partial
 from unittest.mock import Mock
@@ -21,7 +22,6 @@ from tallystick.services.compliance.screening import hits
 from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.personal_data.identifiers import iban_identifier
-from tallystick.services.personal_data.vault import SubjectErased
 from tests.books.hub_customers import ERIKA
 from tests.books.ledgers import ALDER
 from tests.unit.services.books.people.retention_bank import YEAR_MS, advance, bank, build_run, pay
@@ -79,20 +79,20 @@ async def write_during_erasure(bank, monkeypatch, write, *, is_nightly: bool) ->
     await wait_until_async(has_write_arrived)
     arrived.set()
     await erasing
-    assert not bank.vault.search_persons(ERIKA[1])
+    assert person not in bank.vault.search_persons(ERIKA[1])
     return writing
 
 
 @pytest.mark.parametrize("is_nightly", [True, False])
 async def test_hit_waits_and_is_recorded_under_a_new_key(bank, monkeypatch, is_nightly):
-    async def record_hit(_=None):
+    fraud_vault = copy(bank.vault)  # only the erasure is delayed
+
+    async def record_hit(_):
         findings = [Finding(ALDER, PARTY, (MATCH,), None)]
-        await bank.database.write_durably(record_findings, bank.vault, findings, 1)
+        await bank.database.write_durably(record_findings, fraud_vault, findings, 1)
 
     recording = await write_during_erasure(bank, monkeypatch, record_hit, is_nightly=is_nightly)
-    with pytest.raises(SubjectErased):
-        await recording
-    await record_hit()  # as the fraud service does after every `OperationalError`
+    await recording
     (hit,) = await bank.database.read(hits.list_uncleared_hits, bank.vault, ALDER)
     assert hit.party == PARTY
     assert await check_key_consistency(bank.books) == []
