@@ -264,6 +264,12 @@ def maintain(
         bool,
         typer.Option("--dry-run", help="Only show who would be erased with erase_expired."),
     ] = False,
+    minutes: Annotated[
+        int | None,
+        typer.Option(
+            min=1, help="Stop the purge and the review after this long each, not 2 hours."
+        ),
+    ] = None,
     as_json: Json = False,
 ) -> None:
     """Run the books service's nightly job now.
@@ -271,13 +277,14 @@ def maintain(
     It compares the database with its keys, and runs a purge that is due. If `erase_expired` is set,
     it erases the people whose retention period has ended.
     """
-    result = run_with_books(config, partial(run_maintenance, dry_run=dry_run))
+    result = run_with_books(config, partial(run_maintenance, dry_run=dry_run, minutes=minutes))
     document: dict[str, object] = {
         "dry_run": dry_run,
         "erased": result.erased,
         "kept": result.kept,
         "examples": result.examples,
         "paused": result.paused or None,
+        "partial": result.is_partial,
     }
     print_result(as_json, document, *format_retention_result(result, dry_run))
 

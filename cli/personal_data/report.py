@@ -97,6 +97,9 @@ def format_subject_data(data: SubjectData, keep_years: int, today: date) -> list
 def format_retention_result(result: RetentionResult, is_dry_run: bool) -> list[str]:
     """Return how many people a run has erased, and why it has kept the others."""
     lines = [f"erasures are paused: {result.paused}"] if result.paused else []
+    if result.is_partial:
+        advice = "raise --minutes to review more" if is_dry_run else "the next run continues"
+        lines.append(f"the time limit was reached, so this covers only some people; {advice}")
     lines.append(f"people {'to erase' if is_dry_run else 'erased'}: {result.erased:,}")
     lines += [f"  {identifier.replace(':', ' ', 1)}" for identifier in result.examples]
     return lines + [

@@ -53,16 +53,19 @@ async def prepare_disclosure(books: Books, text: str, choice: NameChoice) -> Dis
     )
 
 
-async def run_maintenance(books: Books, settings: "BooksConfig", dry_run: bool) -> RetentionResult:
+async def run_maintenance(
+    books: Books, settings: "BooksConfig", dry_run: bool, minutes: int | None
+) -> RetentionResult:
     """Run the nightly job, which SIGTERM stops. A dry run only finds who would be erased."""
-    from tallystick.services.books.app.nightly_job import run_nightly_job
+    from tallystick.services.books.app.nightly_job import STEP_MINUTES, run_nightly_job, start_timer
 
     now_ms = unix_ms()
+    minutes = minutes or STEP_MINUTES
     run = RetentionRun(books, KINDS, has_needed_messages, settings.keep_years, now_ms, dry_run)
     if dry_run:
-        return await run.run()
+        return await run.run(start_timer(minutes))
     retention = run if settings.erase_expired else None
-    job = asyncio.create_task(run_nightly_job(books, KINDS, retention, now_ms))
+    job = asyncio.create_task(run_nightly_job(books, KINDS, retention, now_ms, minutes))
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, job.cancel)
     try:
         return await job

@@ -144,9 +144,10 @@ class BankJobs:
         return await self._run_commands(lines)
 
     async def measure_retention(self) -> Result:
-        """Review everyone. Each counterparty who has never paid needs the full review."""
-        arguments = f"--dry-run {commands.BOOKS_CONFIG}"
-        return await self._run_commands({"personal-data maintain": arguments})
+        """Review people for a minute. A counterparty who has never paid needs the full review."""
+        arguments = f"--dry-run --minutes=1 {commands.BOOKS_CONFIG}"
+        figures = await self._run_commands({"personal-data maintain": arguments})
+        return figures | {"people": {"reviewed": commands.count_reviewed(self.bank)}}
 
     async def measure_training(self) -> Result:
         return {"fraud train": await self.run(commands.train_model, self.bank)}

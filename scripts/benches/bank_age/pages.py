@@ -51,10 +51,10 @@ class PageVisits:
         self._bank, self._order, self._read_cpu_s = bank, order, read_cpu_s
         self._browsers = {user: Browser(bank, user) for user in USERS}
         self._find = self._browsers[OFFICER].find
-        self._values = {"account": bank.account, "table": "cases", "day": str(day)}
+        self._values = {"account": bank.account, "table": "alerts", "day": str(day)}
 
     def measure_downloads(self) -> Result:
-        paths = self._list_paths()
+        paths = self._list_paths() | {"/case-exports/decisions": "/case-exports/decisions"}
         return {label: self._get(path) for label, path in paths.items() if _DOWNLOAD.search(label)}
 
     def measure_pages(self) -> Result:

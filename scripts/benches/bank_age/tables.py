@@ -17,6 +17,7 @@ _FORMATS = {
     "bytes_each": "{:,} B each",
     "size_mb": "{:,} MB",
     "decrypted": "{:,} messages decrypted",
+    "reviewed": "{:,} reviewed",
     "error": "failed",
     "per_s": "{}/s",
     "slowest_payment_s": "slowest payment {} s",

@@ -32,8 +32,8 @@ from tallystick.services.personal_data.record_kinds import RecordKind
 START_HOUR: Final = 3
 """In the network's time zone."""
 POLL_S: Final = 600.0
-STEP_S_MAX: Final = 2 * 3_600
-"""Time after which the purge or the erasures stop until the next night."""
+STEP_MINUTES: Final = 120
+"""Default time after which the purge or the erasures stop until the next night."""
 _FAILED: Final = "The nightly job failed. Run `tallystick personal-data maintain` to see why."
 _LAST_NIGHT: Final = JobState("last night", str)
 
@@ -45,13 +45,9 @@ async def run_nightly_job(
     kinds: Sequence[RecordKind],
     retention: RetentionRun | None,
     now_ms: int,
+    minutes: float = STEP_MINUTES,
 ) -> RetentionResult:
     """Do one night's work. Raises `OperationalError` if a step fails or the keys do not match."""
-
-    def limit_step() -> Callable[[], bool]:
-        deadline_s = time.monotonic() + STEP_S_MAX
-        return lambda: time.monotonic() > deadline_s
-
     scrub_error = None
     try:
         await purge.scrub_keys(books)
@@ -61,12 +57,18 @@ async def run_nightly_job(
         raise OperationalError(problems[0])
     due_ms = await books.database.read(purge.read_purge_due_ms)
     if due_ms is not None and due_ms <= now_ms:
-        await purge.rotate_search_secret(books, kinds, limit_step())
-    result = RetentionResult() if retention is None else await retention.run(limit_step())
+        await purge.rotate_search_secret(books, kinds, start_timer(minutes))
+    result = RetentionResult() if retention is None else await retention.run(start_timer(minutes))
     if scrub_error is not None:
         raise scrub_error
     await books.database.write_durably(set_alert, JOB_ALERT, None)
     return result
+
+
+def start_timer(minutes: float) -> Callable[[], bool]:
+    """Return a function that tells whether this time has passed."""
+    deadline_s = time.monotonic() + 60 * minutes
+    return lambda: time.monotonic() >= deadline_s
 
 
 async def run_scheduler(books: Books, config: Path, zone: tzinfo) -> None:

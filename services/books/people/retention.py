@@ -58,6 +58,8 @@ class RetentionResult:
     """In a dry run, an identifier of each of the first `LISTED_MAX` people."""
     paused: str = ""
     """Why nobody may be erased at present."""
+    is_partial: bool = False
+    """Whether the run was stopped before its end. Ids are random, so it has reviewed a sample."""
 
 
 @dataclass(slots=True)
@@ -77,13 +79,12 @@ class RetentionRun:
         database = self.books.database
         self._result.paused = await database.read(self._find_pause)
         if self.is_dry_run:
-            position = b""
-            while position := await self._review_page(position, bool):
-                pass
+            position = await self._review_page(b"", should_stop)
+            while position and not self._result.is_partial:
+                position = await self._review_page(position, should_stop)
         elif not self._result.paused:
-            saved_position = await database.read(_POSITION.read)
-            position = saved_position or b""
-            while not should_stop():
+            position = await database.read(_POSITION.read) or b""
+            while not self._result.is_partial:
                 position = await self._review_page(position, should_stop)
                 await database.write(_POSITION.write, position)
                 if not position:
@@ -108,6 +109,7 @@ class RetentionRun:
         )
         for person in ids:
             if should_stop():
+                self._result.is_partial = True
                 return position
             if reason := Obstacle.ACTIVE if person in active_ids else await self._review(person):
                 self._result.kept[reason] += 1

@@ -9,6 +9,7 @@ import pytest
 from sqlalchemy import insert, update
 from sqlalchemy.util import await_only
 
+from tallystick.cli.personal_data.report import format_retention_result
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.common.time_units import DAY_MS
@@ -198,9 +199,7 @@ async def test_purge_waits_until_due_and_resumes_with_the_same_secret(bank, monk
         assert purge.has_key_traces(bank.vault) == (retention is not None)
     assert bank.vault.get_search_secrets() == secrets
     due_ms = await bank.database.read(purge.read_purge_due_ms)
-    with monkeypatch.context() as patch:
-        patch.setattr(nightly_job, "STEP_S_MAX", -1)
-        await nightly_job.run_nightly_job(bank.books, KINDS, None, due_ms)
+    await nightly_job.run_nightly_job(bank.books, KINDS, None, due_ms, minutes=0)
     new_secret, _ = bank.vault.get_search_secrets()
     await nightly_job.run_nightly_job(bank.books, KINDS, None, due_ms)
     assert bank.vault.get_search_secrets() == (new_secret,)
@@ -253,3 +252,12 @@ async def test_cleared_hit_that_a_restore_left_dormant_expires(bank):
     await execute(bank, update(HITS).values(is_dormant=True))
     await advance(bank)
     assert (await build_run(bank, is_dry_run=True).run()).erased == 2
+
+
+async def test_dry_run_stops_at_its_time_limit_and_says_so(bank):
+    await advance(bank)
+    complete = await build_run(bank, is_dry_run=True).run(nightly_job.start_timer(60))
+    stopped = await build_run(bank, is_dry_run=True).run(nightly_job.start_timer(0))
+    assert (complete.erased, complete.is_partial) == (2, False)
+    assert (stopped.erased, stopped.is_partial) == (0, True)
+    assert "only some people" in format_retention_result(stopped, is_dry_run=True)[0]
