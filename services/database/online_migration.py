@@ -22,8 +22,6 @@ LARGE_TABLE_BYTES: Final = 4_000_000
 LOCK_WAIT_MS: Final = 500
 """Shorter than PostgreSQL's `deadlock_timeout`, so that the migration yields to a payment."""
 RETRY_DELAY_S: Final = 2.0
-DEAD_ROWS_MAX: Final = 100_000
-"""The number of dead rows at which autovacuum cleans a table that is also a queue."""
 
 _UNDEFINED_TABLE: Final = "42P01"
 _BUILD_LOCK: Final = int.from_bytes(b"indexes")
@@ -53,19 +51,6 @@ def create_index_online(name: str, table: str, columns: Sequence[str], where: st
         _defer_index(connection, name, f"CREATE INDEX CONCURRENTLY {name} {definition}")
     else:
         connection.exec_driver_sql(f"CREATE INDEX {name} {definition}")
-
-
-def vacuum_as_queue(table: str) -> None:
-    """Have autovacuum clean a table after `DEAD_ROWS_MAX` dead rows, whatever its size.
-
-    By default it waits for a fifth of the table, and every poll for open rows would pass over the
-    index entries of months of completed ones.
-    """
-    if op.get_bind().dialect.name == "postgresql":
-        op.execute(
-            f"ALTER TABLE {table} SET (autovacuum_vacuum_scale_factor = 0, "
-            f"autovacuum_vacuum_threshold = {DEAD_ROWS_MAX}, vacuum_index_cleanup = on)"
-        )
 
 
 def is_large_table(connection: Connection, table: str) -> bool:

@@ -27,6 +27,7 @@ from tallystick.services.database.tables.gaps import BASE_STATES
 from tallystick.services.database.tables.ledger import FORMAT, Tables, define_generation_tables
 from tallystick.services.database.tables.permanent import GENERATIONS, PERMANENT_METADATA
 from tallystick.services.sql.bulk_insert import insert_row, insert_structs
+from tallystick.services.sql.vacuum import vacuum_as_queue
 
 NEWER_FORMAT_MESSAGE: Final = (
     "this database was written by a newer release of Tallystick. Run that release, or rebuild the "
@@ -70,6 +71,8 @@ def create_generation(connection: Connection, genesis: Genesis, number: int, sta
     tables = define_generation_tables(number)
     network_hash = genesis_hash(genesis)
     tables.metadata.create_all(connection)
+    for queue in (tables.waits, tables.pending.parties):
+        vacuum_as_queue(connection, queue.name)
     BASE_STATES.create(connection, checkfirst=True)  # an earlier release's database lacks it
     block_hash = Ledger(genesis, MemoryStore()).link
     connection.execute(

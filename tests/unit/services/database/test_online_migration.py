@@ -13,6 +13,10 @@ from sqlalchemy import event, insert, inspect, select, text
 from localnet.waiting import wait_until_async
 from tallystick.common.errors import OperationalError
 from tallystick.services.database import online_migration, wide_numbers
+from tallystick.services.database.generations.table_generations import (
+    create_generation,
+    initialize_books,
+)
 from tallystick.services.database.migration_runner import (
     MIGRATIONS,
     has_pending_migrations,
@@ -22,6 +26,7 @@ from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES
 from tallystick.services.sql import session_monitor
 from tallystick.services.sql.connections import open_database
 from tallystick.services.sql.postgres_hosts import connect
+from tests.books.ledgers import FakeLedger
 
 RELEASED_HEADS = (
     "approval_batches",
@@ -170,3 +175,20 @@ async def test_numbers_are_widened_between_writes_and_after_interruptions(releas
         assert schema.has_index(ANSWERS.name, "iso_answers_of")
 
     await released.write_durably(check_tables)
+
+
+async def test_queues_are_vacuumed_whatever_their_size_also_after_a_rebuild(released):
+    genesis = FakeLedger().genesis
+
+    def list_queues(connection):
+        initialize_books(connection, genesis)
+        for table in ("waits_1", "parties_1"):  # as the previous release created them
+            connection.execute(text(f"ALTER TABLE {table} RESET (autovacuum_vacuum_scale_factor)"))
+        migrate(connection)
+        create_generation(connection, genesis, 2, "building")
+        is_queue = "'autovacuum_vacuum_scale_factor=0' = ANY(reloptions)"
+        return set(connection.scalars(text(f"SELECT relname FROM pg_class WHERE {is_queue}")))
+
+    gateway_tables = {"iso_messages", "passed_messages", "instant_offers"}
+    ledger_tables = {"waits_1", "parties_1", "waits_2", "parties_2"}
+    assert await released.write(list_queues) == gateway_tables | ledger_tables
