@@ -96,8 +96,13 @@ def migrate(config: BooksConfigFile, as_json: Json = False) -> None:
     """
     from tallystick.services.books.app.migration import migrate_databases
 
-    asyncio.run(migrate_databases(load_config(config), config))
-    print_result(as_json, {"migrated": True}, "The database is ready for this release.")
+    is_complete = asyncio.run(migrate_databases(load_config(config), config))
+    lines = ["The database is ready for this release."]
+    if not is_complete:
+        lines.append(
+            "Run this again once 0.5.0 has stopped, to widen the gateway's message numbers."
+        )
+    print_result(as_json, {"migrated": True, "complete": is_complete}, *lines)
 
 
 @books_app.command("rebuild")
