@@ -5,6 +5,8 @@ the directory: bank staff use their own bank's, and customers and supervisors ha
 in the `personal_data` package. The API and web handlers check the scopes that a change requires.
 """
 
+import asyncio
+import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
@@ -49,6 +51,7 @@ from tallystick.services.personal_data.payee_subjects import list_subject_identi
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.batches import batched, prefer_index_lookups
 from tallystick.services.sql.changes import Topic, change_rows
+from tallystick.services.sql.connections import SqliteDatabase
 from tallystick.services.sql.session_monitor import is_earlier_release_connected
 
 MATCHES_MAX: Final = 5
@@ -269,7 +272,12 @@ async def add_payees(
             _record_customer_import(connection, vault, viewer, result, now_ms)
         return result
 
-    return await books.database.write_durably(store_payees)
+    started_s = time.monotonic()
+    result = await books.database.write_durably(store_payees)
+    if isinstance(books.database, SqliteDatabase):
+        # Its writers poll for the lock, so an import's next batch would overtake waiting payments.
+        await asyncio.sleep(time.monotonic() - started_s)
+    return result
 
 
 def _require_finished_upgrade(connection: Connection) -> None:
