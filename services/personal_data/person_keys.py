@@ -394,15 +394,24 @@ def log_erasures(
         _flush_rows(connection, rows, ERASURES)
 
 
+def detach_identifiers(
+    connection: Connection, cipher: IdentifierCipher, people: Sequence[bytes]
+) -> None:
+    """Log the erasure of these ids and delete their identifiers, so that no lookup returns them."""
+    log_erasures(connection, cipher, people)
+    for batch in batched(people):
+        for table in (MARKS, NAMES):
+            connection.execute(delete(table).where(table.c.person.in_(batch)))
+
+
 def erase_people(connection: Connection, cipher: IdentifierCipher, people: Sequence[bytes]) -> int:
     """Delete the encryption keys, identifiers and legal holds of these people, and log the erasure.
     Return the number of keys destroyed.
     """
-    log_erasures(connection, cipher, people)
+    detach_identifiers(connection, cipher, people)
     destroyed_count = 0
     for batch in batched(people):
-        for table in (MARKS, NAMES, HOLDS):
-            connection.execute(delete(table).where(table.c.person.in_(batch)))
+        connection.execute(delete(HOLDS).where(HOLDS.c.person.in_(batch)))
         destroyed_count += connection.execute(delete(PEOPLE).where(PEOPLE.c.id.in_(batch))).rowcount
         remaining_rows = connection.execute(select(PEOPLE).where(PEOPLE.c.one.in_(batch))).all()
         groups = {row.one for row in remaining_rows}

@@ -108,6 +108,11 @@ def find_linked_records(
     return sorted(set(connection.scalars(query)))
 
 
+def read_record_keys(connection: Connection, people: Sequence[PersonId]) -> frozenset[bytes]:
+    """Return the keys of the records of any kind that are linked to any of `people`."""
+    return frozenset(connection.scalars(select(LINKS.c.record).where(LINKS.c.person.in_(people))))
+
+
 def relink_record(
     connection: Connection, kind: str, record: bytes, people: Iterable[PersonId]
 ) -> None:

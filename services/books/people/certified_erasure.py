@@ -29,6 +29,7 @@ from tallystick.services.personal_data.erasure_certificate import (
 )
 from tallystick.services.personal_data.identifiers import NAME, fold_text
 from tallystick.services.personal_data.record_kinds import RecordKind
+from tallystick.services.personal_data.tables import read_record_keys
 from tallystick.services.personal_data.vault import PersonId
 from tallystick.services.runtime.books_config import BooksConfig
 
@@ -99,12 +100,13 @@ async def erase_and_certify(
     # Check the signing key before erasing anything.
     sign_erasure_certificate(certificate, *signing_credentials)
     confirm(data, today)
+    checked_records = await books.database.read(read_record_keys, data.subject.ids)
     await load_if_erasable()  # a payment may have arrived while the operator read the prompt
     await log_access(books, "erasure", person)
     scrub_error = None
     try:
         key_count, deleted_records = await erasure.erase_subject(
-            books, kinds, data.subject, shared=data.shared
+            books, kinds, data.subject, shared=data.shared, checked_records=checked_records
         )
     except erasure.ScrubFailed as error:  # the person is gone, so only this run can certify it
         key_count, deleted_records, scrub_error = error.keys, error.records, error

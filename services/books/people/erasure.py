@@ -36,6 +36,7 @@ from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.shard_access import find_foreign_bank
 from tallystick.services.database.view_models import Balance, Line
 from tallystick.services.database.visibility import Viewer
+from tallystick.services.personal_data.erasure_barrier import block_new_records
 from tallystick.services.personal_data.holdings import read_customer_holdings
 from tallystick.services.personal_data.identifiers import ANYBODY
 from tallystick.services.personal_data.job_state import UNUSED, lock_jobs
@@ -51,6 +52,7 @@ from tallystick.services.personal_data.tables import (
     adopt_records,
     count_shared_records,
     is_erasure_recorded,
+    read_record_keys,
     record_erasure_and_unlink,
 )
 from tallystick.services.personal_data.tombstones import add_tombstones
@@ -172,12 +174,12 @@ async def set_legal_hold(books: Books, person: PersonId, reason: str, now_ms: in
 
 
 def lock_protections(connection: Connection) -> None:
-    """Make new legal holds, hits and cases wait until the transaction ends, so that none arrives
-    between an erasure's checks and its deletions. The keys are destroyed only after that, so a
-    writer that has waited must check `is_erasure_recorded`.
+    """Make new legal holds, hits, cases, messages and directory entries wait until the transaction
+    ends, so that none arrives between an erasure's checks and its deletions. See `erasure_barrier`.
     """
     lock_jobs(connection)
     lock_decisions(connection)
+    block_new_records(connection)
 
 
 def find_legal_hold(vault: Vault, subject: DataSubject) -> tuple[str, int] | None:
@@ -282,6 +284,7 @@ async def erase_subject(
     kinds: Sequence[RecordKind],
     subject: DataSubject,
     shared: SharedAccounts = NOTHING_SHARED,
+    checked_records: frozenset[bytes] | None = None,
 ) -> tuple[int, dict[str, int]]:
     """Erase a person. The caller checks balances and the retention period
     (`SubjectData.find_erasure_blockers` and `find_confidential_blockers`).
@@ -291,13 +294,14 @@ async def erase_subject(
         kinds: All kinds of records.
         subject: The person.
         shared: The accounts whose keys remain, and the person's records on them.
+        checked_records: The result of `read_record_keys` before the caller's checks.
 
     Returns:
         The number of destroyed keys, and the number of deleted records of each kind.
 
     Raises:
-        OperationalError: A legal hold applies, or the key database cannot be scrubbed. Nothing was
-            erased.
+        OperationalError: A legal hold applies, a record has arrived since the checks, or the key
+            database cannot be scrubbed. Nothing was erased.
         ScrubFailed: The person was erased, but remains of the keys are still on disk.
     """
     vault = books.keys
@@ -320,6 +324,11 @@ async def erase_subject(
         confidential_records = _list_confidential_records(connection, vault, kinds, affected)
         if any(record.is_open for record in confidential_records):
             raise OperationalError(f"nothing was erased: {_OPEN_REVIEW_MESSAGE}")
+        if (
+            checked_records is not None
+            and read_record_keys(connection, subject.ids) - checked_records
+        ):
+            raise OperationalError("nothing was erased: the person has a new record; try again")
         if shared.subject.ids:
             _forget_on_shared_accounts(vault, shared, log_ids)
         leave_tombstones(connection, vault, kinds, erased)

@@ -35,13 +35,13 @@ from tallystick.services.database.store.access_log import (
     lock_access_log_head,
 )
 from tallystick.services.database.tables.screening import BLOCKED, HITS, REQUESTS, SETTINGS, STOPPED
+from tallystick.services.personal_data.erasure_barrier import detach_erased_ids
 from tallystick.services.personal_data.identifiers import (
     ACCOUNT,
     NUMBER_MARK,
     fold_text,
     name_identifier,
 )
-from tallystick.services.personal_data.tables import is_erasure_recorded
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import VALUES_PER_QUERY_MAX, batched
 from tallystick.services.sql.changes import Topic, announce, change_rows
@@ -368,10 +368,7 @@ def add_hit(
 ) -> Hit:
     """Store a new, open hit. The caller must hold the bank's lock (`lock_access_log_head`)."""
     person = vault.get_or_create_person(*party.marks)
-    while is_erasure_recorded(connection, person):
-        # The erasure has committed, so this key is due to be destroyed, and would take the hit with
-        # it. The erasure may have been interrupted, so screening does not wait for it.
-        vault.destroy_keys([person])
+    while detach_erased_ids(connection, vault, [person]):
         person = vault.get_or_create_person(*party.marks)
     hit = Hit(
         id=hit_id or urandom(ID_BYTES),

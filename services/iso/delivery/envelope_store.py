@@ -64,6 +64,7 @@ from tallystick.services.iso.store.interbank_store import Key, NewMessage, Row, 
 from tallystick.services.iso.store.offer_state import Offer
 from tallystick.services.iso.store.offer_store import fetch_offers
 from tallystick.services.iso.store.original_payments import read_original_subjects
+from tallystick.services.personal_data.erasure_barrier import require_not_erased
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.changes import Topic, announce
 
@@ -320,6 +321,7 @@ class EnvelopeStore:
 
         Those take on the later deadline, because their payments may be submitted again.
         """
+        require_not_erased(connection, self.vault, (id_ for row in rows for id_ in row.people))
         earlier = interbank_store.insert_rows(connection, rows)
         announce(connection, Topic.PEER_MESSAGES)
         earlier_ids = {key.id for key in earlier}

@@ -53,6 +53,7 @@ from tallystick.services.iso.store.call_batcher import CallBatcher, SharedLookup
 from tallystick.services.iso.store.order_files import is_summary
 from tallystick.services.iso.store.original_payments import read_original_subjects
 from tallystick.services.iso.store.stored_messages import NewMessage, encrypt_messages
+from tallystick.services.personal_data.erasure_barrier import require_not_erased
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.connections import Database
 
@@ -291,7 +292,7 @@ class Intake:
         ):
             raise message_store.KeyTaken("a message may be a duplicate")
         file, now_ms = randbits(62), self._now_ms()
-        message_store.add_messages(connection, file, messages, now_ms, now_ms + self._reserve_ms)
+        self._add_messages(connection, file, messages, now_ms, now_ms + self._reserve_ms)
         numbers = message_store.find_numbers(connection, keys)
         rows = {}
         for new in messages:
@@ -300,6 +301,18 @@ class Intake:
         # The account cannot change while these messages are open, so this follows the insert.
         owner = store_ownership.owner(connection) if self._shared_account else None
         return rows, self._shared_account == (owner and owner.account)
+
+    def _add_messages(
+        self,
+        connection: Connection,
+        file: int,
+        messages: Sequence[NewMessage],
+        now_ms: int,
+        due_ms: int | None = None,
+    ) -> None:
+        people = (person for message in messages for person in message.people)
+        require_not_erased(connection, self._vault, people)
+        message_store.add_messages(connection, file, messages, now_ms, due_ms)
 
     async def ingest_file(
         self, chunks: Iterable[bytes], is_request: bool = False, traceparent: str = ""
@@ -351,7 +364,7 @@ class Intake:
         """Store a file's new messages without releasing them, and return their count."""
 
         async def insert(rows: Sequence[NewMessage]) -> int:
-            await self._database.write(message_store.add_messages, file, rows, self._now_ms())
+            await self._database.write(self._add_messages, file, rows, self._now_ms())
             return len(rows)
 
         messages = self.validator.parse(chunks)

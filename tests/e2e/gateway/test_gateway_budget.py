@@ -47,7 +47,7 @@ __all__ = ["payer"]
 PER_BATCH = {
     "reads": 5,  # approvals, routes, customers, the other bank's descriptor, and freezes
     "durable commits": 3,  # the messages, all that precedes their submission, and the responses
-    "statements": 38,
+    "statements": 39,
     "key reads": 5,
     "key statements": 5,
     "decryptions": 1,  # the directory's entry for the other bank

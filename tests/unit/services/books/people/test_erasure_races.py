@@ -2,7 +2,6 @@
 
 import asyncio
 import threading
-from copy import copy
 from datetime import UTC, datetime
 from functools import partial
 from unittest.mock import Mock
@@ -12,16 +11,19 @@ from sqlalchemy import text
 from sqlalchemy.util import await_only
 
 from localnet.waiting import TIMEOUT_S, wait_until_async
+from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.backup.key_reconciliation import check_key_consistency
+from tallystick.services.books.backup.key_reconciliation import check_key_consistency, repair
 from tallystick.services.books.people import certified_erasure, erasure
+from tallystick.services.books.people.payee_directory import add_payees
 from tallystick.services.compliance.cases.actions import open_case
 from tallystick.services.compliance.cases.customer_freezes import freeze_customer
 from tallystick.services.compliance.screening import hits
 from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.personal_data.identifiers import iban_identifier
+from tallystick.services.personal_data.vault import SubjectErased
 from tests.books.hub_customers import ERIKA
 from tests.books.ledgers import ALDER
 from tests.unit.services.books.people.retention_bank import YEAR_MS, advance, bank, build_run, pay
@@ -85,11 +87,9 @@ async def write_during_erasure(bank, monkeypatch, write, *, is_nightly: bool) ->
 
 @pytest.mark.parametrize("is_nightly", [True, False])
 async def test_hit_waits_and_is_recorded_under_a_new_key(bank, monkeypatch, is_nightly):
-    fraud_vault = copy(bank.vault)  # only the erasure is delayed
-
     async def record_hit(_):
         findings = [Finding(ALDER, PARTY, (MATCH,), None)]
-        await bank.database.write_durably(record_findings, fraud_vault, findings, 1)
+        await bank.database.write_durably(record_findings, bank.vault, findings, 1)
 
     recording = await write_during_erasure(bank, monkeypatch, record_hit, is_nightly=is_nightly)
     await recording
@@ -136,3 +136,46 @@ async def test_payment_during_the_prompt_prevents_the_erasure(bank, monkeypatch,
         )
     assert confirm.called
     assert bank.vault.search_persons(ERIKA[1])
+
+
+async def list_erika(bank, _person=None):
+    row = {"name": ERIKA[0], "iban": ERIKA[1], "account": bank.settlement.account.hex()}
+    return await add_payees(bank.books, bank.officer.viewer, [row], 1, gateway_scope=True)
+
+
+async def test_directory_entry_waits_and_is_added_under_a_new_key(bank, monkeypatch):
+    add_entry = partial(list_erika, bank)
+    adding = await write_during_erasure(bank, monkeypatch, add_entry, is_nightly=True)
+    with pytest.raises(SubjectErased):
+        await adding
+    assert (await add_entry()).added == 1
+    assert await check_key_consistency(bank.books) == []
+
+
+async def test_interrupted_erasure_stays_reported_and_its_repair_keeps_later_records(bank):
+    await advance(bank)
+    (person,) = bank.vault.search_persons(ERIKA[1])
+    subject = (await erasure.load_subject_data(bank.books, KINDS, person)).subject
+    await bank.database.write(erasure.delete_records, KINDS, subject)
+    await bank.database.write(
+        record_findings, bank.vault, [Finding(ALDER, PARTY, (MATCH,), None)], 1
+    )
+    await list_erika(bank)
+    (problem,) = await check_key_consistency(bank.books)
+    assert "interrupted" in problem
+    assert (await repair(bank.books, KINDS)).remaining == []
+    assert not bank.vault.filter_not_erased([person])
+    assert len(await bank.database.read(hits.list_uncleared_hits, bank.vault, ALDER)) == 1
+    assert (await list_erika(bank)).known == 1
+
+
+async def test_payment_after_the_last_check_prevents_the_erasure(bank, monkeypatch, tmp_path):
+    monkeypatch.setattr(certified_erasure, "sign_erasure_certificate", Mock(return_value=b""))
+    monkeypatch.setattr(erasure.SubjectData, "find_erasure_blockers", Mock(return_value=[]))
+    monkeypatch.setattr(certified_erasure, "log_access", lambda *_: pay(bank, ERIKA))
+    (person,) = bank.vault.search_persons(ERIKA[1])
+    with pytest.raises(OperationalError, match="has a new record"):
+        await certified_erasure.erase_and_certify(
+            bank.books, Mock(keep_years=0), KINDS, person, tmp_path / "certificate", "", Mock()
+        )
+    assert bank.vault.filter_not_erased([person])

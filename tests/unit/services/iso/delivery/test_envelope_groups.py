@@ -6,11 +6,14 @@ from os import urandom
 
 import pytest
 from msgspec import structs
+from sqlalchemy import select
 
 from tallystick.services.iso.interbank import envelope as wire
 from tallystick.services.iso.interbank.reply_kinds import AWAITS_ANSWER, OFFER_DEFERRED
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.store import interbank_store
+from tallystick.services.personal_data.tables import LINKS, record_erasure_and_unlink
+from tallystick.services.personal_data.vault import SubjectErased
 from tests.books.ledgers import ALDER, BIRCH, CEDAR
 from tests.unit.network.iso20022.samples import parse_single_message
 from tests.unit.services.iso.delivery.gateways import open_gateways, sample_message
@@ -102,3 +105,18 @@ async def test_offers_share_a_commit_and_each_bank_gets_only_its_own_answers(ban
     await birch.offers.record_answers([parse_single_message(build_answer(uetrs[0])).content])
     polls = poll(alder, ids[0]), poll(cedar, ids[1]), poll(cedar, ids[0])
     assert await receive_together(birch, *polls) == [ACKNOWLEDGED, AWAITS_ANSWER, OFFER_DEFERRED]
+
+
+async def test_message_after_an_interrupted_erasure_is_acknowledged_only_under_a_new_key(banks):
+    def read_people(connection):
+        return set(connection.scalars(select(LINKS.c.person)))
+
+    alder, birch, _ = banks
+    await receive_together(birch, announce(alder))
+    erased_ids = await birch.database.read(read_people)
+    await birch.database.write(record_erasure_and_unlink, erased_ids)
+    envelope = announce(alder)
+    (error,) = await receive_together(birch, envelope)
+    assert isinstance(error, SubjectErased)
+    assert await receive_together(birch, envelope) == [ACKNOWLEDGED]
+    assert len(await birch.database.read(read_people) - erased_ids) == len(erased_ids)

@@ -37,17 +37,17 @@ WRITER = RespondingBank("BANKFRPPXXX", None, None, None)
 KINDS = "reads", "durable commits", "commits", "statements", "key reads", "fsyncs", "thread jobs"
 BUDGETS = {
     ("folder", True): {
-        "receive": (2, 1, 0, 16, 3, 0, 5),
+        "receive": (2, 1, 0, 17, 3, 0, 5),
         "deliver": (1, 1, 1, 16, 0, 3, 5),
         "notify": (1, 1, 1, 18, 0, 3, 5),
     },
     ("folder", False): {
-        "receive": (2, 1, 0, 13, 2, 0, 5),
+        "receive": (2, 1, 0, 14, 2, 0, 5),
         "deliver": (1, 1, 1, 16, 1, 3, 5),
         "notify": (1, 1, 1, 18, 0, 3, 5),
     },
     ("https", True): {
-        "receive": (2, 1, 0, 16, 3, 0, 5),
+        "receive": (2, 1, 0, 17, 3, 0, 5),
         "deliver": (1, 1, 0, 12, 0, 0, 2),
         "notify": (1, 1, 0, 16, 0, 0, 2),
         "fetch": (3, 1, 1, 29, 0, 0, 5),
@@ -132,6 +132,8 @@ async def test_work_per_batch_is_fixed(
                 expected["fsyncs"] += size if expected["fsyncs"] else 0
                 if url:  # PostgreSQL's transactions need no thread
                     expected["thread jobs"] -= sum(budget[:3])
+                if url and stage == "receive":
+                    expected["statements"] += 1  # the lock against erasures
                 work = stages.work[stage]
                 assert {kind: work.counts[kind] for kind in KINDS} == expected, work.describe()
             total = sum((work.counts for work in stages.work.values()), Counter())

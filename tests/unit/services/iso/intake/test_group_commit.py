@@ -4,6 +4,7 @@ import asyncio
 import os
 
 import pytest
+from sqlalchemy import select
 
 from tallystick.common.errors import OperationalError
 from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES
@@ -12,6 +13,8 @@ from tallystick.services.iso.intake.inbox import Inbox
 from tallystick.services.iso.intake.open_files import WriterState
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.worker import ERROR_RETRY_MS
+from tallystick.services.personal_data.tables import LINKS, record_erasure_and_unlink
+from tallystick.services.personal_data.vault import SubjectErased
 from tallystick.services.sql.connections import open_database
 from tests.unit.network.iso20022.samples import UETR, sample_document
 from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
@@ -193,3 +196,18 @@ async def test_later_file_waits_for_earlier_file_that_may_still_be_open(gateway,
     assert gateway.commits == []
     await scan(gateway, inbox.SETTLE_S)
     assert gateway.commits == [2]
+
+
+@pytest.mark.parametrize("is_file", [False, True])
+async def test_message_after_an_interrupted_erasure_is_stored_under_a_new_key(gateway, is_file):
+    async def ingest(uetr):
+        data, intake = payment_xml(uetr).encode(), gateway.intake
+        await (intake.ingest_file([data]) if is_file else intake.ingest_request(data))
+        return await gateway.database.read(lambda store: set(store.scalars(select(LINKS.c.person))))
+
+    first, second = make_uetrs(2)
+    erased_ids = await ingest(first)
+    await gateway.database.write(record_erasure_and_unlink, erased_ids)
+    with pytest.raises(SubjectErased):
+        await ingest(second)
+    assert len(await ingest(second) - erased_ids) == len(erased_ids)
