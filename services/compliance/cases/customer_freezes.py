@@ -9,7 +9,7 @@ from collections.abc import Collection, Sequence
 from functools import lru_cache
 from typing import Any, Final, Literal, NamedTuple
 
-from sqlalchemy import CompoundSelect, Connection, Table, select, union
+from sqlalchemy import CompoundSelect, Connection, Select, Table, or_, select, union
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import derive_return_ids, ids_for_uetr, parse_uetr_id
@@ -39,6 +39,7 @@ from tallystick.services.database.tables.gateway import MESSAGES
 from tallystick.services.database.tables.ledger import id_suffixes
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.personal_data.identifiers import ACCOUNT, CUSTOMER, NUMBER_MARK
+from tallystick.services.personal_data.person_keys import KEY_LIST
 from tallystick.services.personal_data.tables import is_erasure_recorded
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched
@@ -57,6 +58,14 @@ class UnstoppedPayments(NamedTuple):
     """Whether a payment can settle whose customer a restore has lost."""
     paused: dict[bytes, bytes]
     """The digests of all frozen payments that are paused, by id."""
+
+
+class _FreezeQueries(NamedTuple):
+    """The statements that read one bank's frozen people and ledger accounts."""
+
+    has_any: Select[Any]
+    all_ids: CompoundSelect[Any]
+    ids_among_keys: CompoundSelect[Any]
 
 
 def freeze_customer(
@@ -111,7 +120,7 @@ def freeze_customer(
 def read_freezes(snapshot: ReadSnapshot, bank: int) -> set[bytes]:
     """Return the ids of the bank's frozen people and ledger accounts, with one statement."""
     controls = snapshot.tables.controls
-    query = _select_freezes(controls.restrictions, controls.customers, bank)
+    query = _build_freeze_queries(controls.restrictions, controls.customers, bank).all_ids
     return set(snapshot.connection.scalars(query))
 
 
@@ -151,7 +160,9 @@ def find_frozen_payments(
 
     The customer of a return is the creditor of its original, unless officers have ordered it.
     """
-    if not (freezes := read_freezes(snapshot, bank) if freezes is None else freezes):
+    controls = snapshot.tables.controls
+    queries = _build_freeze_queries(controls.restrictions, controls.customers, bank)
+    if not (snapshot.connection.scalar(queries.has_any) if freezes is None else freezes):
         return {}
     returns: dict[bytes, bytes] = {
         original_id: id_
@@ -174,7 +185,13 @@ def find_frozen_payments(
             customers.append((returns[row.id], row.person, row.account))
     keys = {key for _, person, account in customers if (key := person or account)}
     linked = find_freeze_subjects(snapshot.connection, vault, bank, keys)
-    freezes = freezes - list_pooled_accounts(snapshot, bank)
+    subjects = {account for _, _, account in customers if account}.union(*linked.values())
+    subjects -= list_pooled_accounts(snapshot, bank)
+    if freezes is None:
+        freezes = set()
+        for batch in batched(subjects):
+            freezes.update(snapshot.connection.scalars(queries.ids_among_keys, {"keys": batch}))
+    freezes = freezes & subjects
     frozen: dict[bytes, set[bytes]] = {}
     for id_, person, account in customers:
         if causes := freezes & {account, *linked.get(person or account or b"", ())}:
@@ -240,9 +257,18 @@ def _read_ledger_rows(snapshot: ReadSnapshot, ids: Collection[bytes]) -> list[An
 
 
 @lru_cache(maxsize=16)
-def _select_freezes(restrictions: Table, links: Table, bank: int) -> CompoundSelect[Any]:
+def _build_freeze_queries(restrictions: Table, links: Table, bank: int) -> _FreezeQueries:
     subjects = select(restrictions.c.subject).filter_by(bank=bank, ended=None).where(HAS_STOP_FLAG)
     subjects = subjects.where(restrictions.c.flags.bitwise_and(int(RestrictionFlag.NO_DEBITS)) != 0)
     linked = select(links.c.account).filter_by(bank=bank).where(links.c.customer.in_(subjects))
-    people = select(HITS.c.person).filter_by(bank=bank, account=hits.ANY_ACCOUNT)
-    return union(subjects, linked, people.where(HITS.c.state != "cleared"))
+    people = select(HITS.c.person).filter_by(account=hits.ANY_ACCOUNT)
+    people = people.where(HITS.c.state != "cleared")
+    return _FreezeQueries(
+        has_any=select(or_(subjects.exists(), people.filter_by(bank=bank).exists())),
+        all_ids=union(subjects, linked, people.filter_by(bank=bank)),
+        ids_among_keys=union(
+            subjects.where(restrictions.c.subject.in_(KEY_LIST)),
+            linked.where(links.c.account.in_(KEY_LIST)),
+            people.where(hits.has_bank(bank), HITS.c.person.in_(KEY_LIST)),
+        ),
+    )

@@ -16,12 +16,11 @@ from sqlalchemy import Connection, select
 from tallystick.services.compliance.cases.freezes import read_credit_freezes
 from tallystick.services.compliance.screening.freeze_scope import find_freeze_subjects
 from tallystick.services.compliance.screening.hits import (
-    ANY_ACCOUNT,
     FROZEN_CUSTOMER,
     BlockedPayment,
     Hit,
     ScreenedParty,
-    list_uncleared_hits,
+    load_hits,
 )
 from tallystick.services.compliance.screening.requests import (
     ScreeningRequest,
@@ -33,6 +32,11 @@ from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.fraud.screening.account_holders import AccountHolders
+from tallystick.services.fraud.screening.freeze_index import (
+    find_candidate_freezes,
+    list_frozen_marks,
+    read_uncleared_ids,
+)
 from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.account_links import LinkedIds
 from tallystick.services.personal_data.holdings import read_account_holdings
@@ -124,25 +128,10 @@ def read_payment_parties(
     parties_by_identifier = _find_directory_parties(
         snapshot, vault, bank, identifiers, holders, reuse or EntryReuse({})
     )
-    # Removing or renaming a directory entry must not lift a hit that nobody has cleared.
-    freezes = []
-    for hit in list_uncleared_hits(connection, vault, bank, {*accounts, ANY_ACCOUNT}):
-        if hit.party.account is None:
-            freezes.append(hit)
-        else:
-            party = replace(hit.party, is_own=False)
-            parties_by_identifier[ledger_account_identifier(hit.party.account)].append(party)
     is_incoming = any(payment.is_incoming for payment in payments)
-    restricted = read_credit_freezes(snapshot, bank) if is_incoming else {}
-    for account in list_pooled_accounts(snapshot, bank) if restricted else ():
-        restricted.pop(account, None)
-    if freezes or restricted:
-        marks = {mark for mark in identifiers if mark.startswith(_ACCOUNT_MARKS)}
-        # The gateway has already checked the debtor of an outgoing message.
-        linked = find_freeze_subjects(connection, vault, bank, marks) if is_incoming else {}
-        linked |= _find_ledger_freezes(connection, vault, bank, accounts) if freezes else {}
-        for mark, party in _iter_frozen_parties(identifiers, linked, freezes, restricted):
-            parties_by_identifier[mark].append(party)
+    stopped = _iter_stopped_parties(snapshot, vault, bank, accounts, identifiers, is_incoming)
+    for identifier, party in stopped:
+        parties_by_identifier[identifier].append(party)
     results = []
     for key, payment in zip(keys, payments, strict=True):
         message_parties = request_parties.get(key, ())
@@ -159,6 +148,42 @@ def read_payment_parties(
         unique_parties = dict.fromkeys([*directory_parties, *message_parties])
         results.append(list(unique_parties))
     return results
+
+
+def _iter_stopped_parties(
+    snapshot: ReadSnapshot,
+    vault: Vault,
+    bank: int,
+    accounts: set[bytes],
+    identifiers: set[str],
+    is_incoming: bool,
+) -> Iterator[tuple[str, ScreenedParty]]:
+    """Yield the parties with an uncleared hit, a freeze or a restriction, each with its identifier.
+
+    Removing or renaming a directory entry must not lift a hit that nobody has cleared.
+    """
+    connection = snapshot.connection
+    hit_ids, freezes = read_uncleared_ids(connection, bank, accounts)
+    restricted = read_credit_freezes(snapshot, bank) if is_incoming else {}
+    for account in list_pooled_accounts(snapshot, bank) if restricted else ():
+        restricted.pop(account, None)
+    linked: LinkedIds = {}
+    # The gateway has already checked the debtor of an outgoing message.
+    if is_incoming and (freezes or restricted):
+        marks = {mark for mark in identifiers if mark.startswith(_ACCOUNT_MARKS)}
+        linked = find_freeze_subjects(connection, vault, bank, marks)
+    if freezes:
+        linked |= _find_ledger_freezes(connection, vault, bank, accounts)
+        people = set[bytes]().union(*linked.values())
+        hit_ids |= find_candidate_freezes(connection, vault, bank, freezes, identifiers, people)
+    candidates = []
+    for hit in load_hits(connection, vault, bank, hit_ids) if hit_ids else ():
+        if hit.party.account is None:
+            candidates.append(hit)
+        else:
+            yield ledger_account_identifier(hit.party.account), replace(hit.party, is_own=False)
+    if candidates or restricted:
+        yield from _iter_frozen_parties(identifiers, linked, candidates, restricted)
 
 
 def _find_ledger_freezes(
@@ -185,8 +210,7 @@ def _iter_frozen_parties(
     people: dict[bytes, ScreenedParty] = {}
     for hit in freezes:
         party = people[bytes(hit.person)] = replace(hit.party, role=FROZEN_CUSTOMER, is_own=False)
-        accounts = party.identifiers if hit.party.role == FROZEN_CUSTOMER else (party.mark,)
-        frozen.update(dict.fromkeys(accounts, party))
+        frozen.update(dict.fromkeys(list_frozen_marks(hit), party))
     yield from ((mark, frozen[other]) for mark, other in iter_same_accounts(marks, frozen))
     for mark in marks.intersection(linked):
         yield from ((mark, people[id_]) for id_ in linked[mark] & people.keys())
