@@ -7,6 +7,7 @@ from sqlalchemy import Connection, select, update
 
 from tallystick.services.compliance.cases.store import SERVICE_AUTHOR
 from tallystick.services.compliance.cases.unlisted_hits import raise_hit_alert
+from tallystick.services.compliance.restores.dormant_hits import wake_hits
 from tallystick.services.compliance.screening import hits
 from tallystick.services.compliance.screening.lists import LOST_FREEZE
 from tallystick.services.database.store.access_log import (
@@ -73,6 +74,14 @@ def reinstate_stops(
                 hits.update_hit(connection, stop.hit, account=account, stops_debtor=stops_debtor)
                 has_lost = True
     return has_lost
+
+
+def wake_stops(
+    connection: Connection, vault: Vault, stops: frozenset[AccountStop], now_ms: int
+) -> None:
+    """Ask the officers to decide the dormant hits that were not cleared just before a restore."""
+    for bank in sorted({stop.bank for stop in stops}):
+        wake_hits(connection, vault, bank, [stop.hit for stop in stops], now_ms)
 
 
 def _open_placeholder(

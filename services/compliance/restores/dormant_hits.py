@@ -30,6 +30,7 @@ from tallystick.services.database.tables.gateway import MESSAGES
 from tallystick.services.database.tables.screening import BLOCKED, HITS, REQUESTS, STOPPED
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.batches import batched
+from tallystick.services.sql.session_monitor import is_earlier_release_connected
 
 _TITLE: Final = "Reopened after a restore"
 _WARNING: Final = (
@@ -75,10 +76,11 @@ def _find_credit_hits(connection: Connection, ids: set[bytes]) -> set[bytes]:
 
 
 def _iter_needed_ids(connection: Connection) -> Iterator[bytes]:
-    """Yield the hits that stop an account, or that have an unfinished payment or an open case."""
-    stops_account = HITS.c.stops_debtor | HITS.c.account.in_((ANY_ACCOUNT, LOST_FREEZE))
-    stops_account |= HITS.c.freeze_state.is_not(None)
-    yield from connection.scalars(select(HITS.c.id).where(stops_account))
+    """Yield the hits that freeze an account, or that have an unfinished payment or an open case."""
+    is_needed = HITS.c.account.in_((ANY_ACCOUNT, LOST_FREEZE)) | HITS.c.freeze_state.is_not(None)
+    if is_earlier_release_connected(connection):  # its gateway stops a debtor without an alert
+        is_needed |= HITS.c.stops_debtor
+    yield from connection.scalars(select(HITS.c.id).where(is_needed))
     yield from connection.scalars(_STOPPING_HITS.where(STOPPED.c.state.not_in(FINAL_STATES)))
     open_cases = select(CASES.c.bank, CASES.c.number).where(CASES.c.closed_ms.is_(None))
     is_in_open_case = tuple_(ALERTS.c.bank, ALERTS.c.case_number).in_(open_cases)

@@ -22,6 +22,7 @@ from tallystick.services.compliance.restores.account_stops import (
     AccountStop,
     read_account_stops,
     reinstate_stops,
+    wake_stops,
 )
 from tallystick.services.database.tables.cases import ACCESS_LOG, HEADS
 from tallystick.services.database.tables.restores import IDENTITY
@@ -83,10 +84,13 @@ class RestoreWitness:
                 connection, self._vault, seen.freezes, seen.debtors, unix_ms()
             )
             is_known = reopening.read_restored_ms(connection) > seen.restored_ms
-            if has_lost_freezes or is_other_server or not is_known:
+            must_reopen = has_lost_freezes or is_other_server or not is_known
+            if must_reopen:
                 log.error("the database has gone back in time; run `tallystick bank check`")
                 self.restored_ms = max(unix_ms(), seen.restored_ms + 1)
                 reopening.reopen_decisions(connection, self._vault, self.restored_ms)
+            wake_stops(connection, self._vault, seen.debtors, unix_ms())
+            if must_reopen:
                 return  # the loss is forgotten only once a later check finds this committed
         if self._seen is None or (restored_ms, heads) != (seen.restored_ms, seen.heads):
             stops = read_account_stops(connection)

@@ -314,7 +314,7 @@ class PaymentProcessor:
         )
         listed = set[int]()
         if unsigned and (self._ledger.instant.is_enabled or self._screening.debtors.may_have_stops):
-            listed = await self._database.read(self._screening.debtors.find_stopped, unsigned)
+            listed = await self._screening.debtors.stop_payments(unsigned)
         for row, message, route, amount in resolved:
             if message.payment_faults:
                 verdict = build_invalid_status(message)

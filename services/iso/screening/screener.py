@@ -70,7 +70,7 @@ class MessageScreening:
         holds_back_hits: bool = False,
     ) -> None:
         self.gate = DeliveryGate(vault, bank, holds_back_hits)
-        self.debtors = ListedDebtors(vault, bank)
+        self.debtors = ListedDebtors(database, vault, bank)
         self._holds_back_hits = holds_back_hits
         self._database = database
         self._vault = vault

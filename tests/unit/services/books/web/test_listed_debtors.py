@@ -11,12 +11,16 @@ from tallystick.services.books.backup.screening_state import (
     read_lists_and_hits,
 )
 from tallystick.services.compliance.cases.customer_freezes import read_freezes
+from tallystick.services.compliance.restores import dormant_hits
+from tallystick.services.compliance.restores.reopening import reopen_decisions
+from tallystick.services.compliance.screening import hits
 from tallystick.services.database.tables.gateway import MESSAGES, State
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.store import message_store
+from tests.books.hub_customers import ERIKA, MAX, make_order
 from tests.books.ledgers import ALDER
 from tests.books.receiving_bank import WRITER, open_receiving_bank
 from tests.books.silent_restores import back_up, has_current_lists, start_witness
@@ -65,6 +69,28 @@ def reject_instant_payment(gateway):
 def is_frozen(gateway):
     freezes = gateway.run(gateway.harness.books.run_query(read_freezes, ALDER))
     return gateway.vault.search_persons(NAME)[0] in freezes
+
+
+def clear_debtor(gateway):
+    """Return a rejected instant payment whose hit is cleared, and whose case is closed."""
+    gateway.bank.import_name(NAME)
+    payment = reject_instant_payment(gateway)
+    execute(gateway, update(MESSAGES).values(due_ms=None))
+    gateway.bank.decide(NAME, "clear_hit")
+    assert gateway.close_case(NAME, "false_positive").status == 303
+    return payment
+
+
+def execute(gateway, statement):
+    gateway.run(gateway.database.write(lambda connection: connection.execute(statement).rowcount))
+
+
+def reopen(gateway):
+    gateway.run(gateway.database.write(reopen_decisions, gateway.vault, gateway.ledger.now_ms))
+
+
+def count_dormant(gateway):
+    return gateway.run(gateway.database.read(hits.count_dormant_hits, ALDER))
 
 
 def test_stop_outlasts_the_setting_until_officers_decide(tmp_path):
@@ -129,3 +155,74 @@ def test_restore_keeps_a_stop_or_reports_its_loss(tmp_path, is_store_lost):
         gateway.bank.import_name("ANOTHER, Person")
         assert has_current_lists(gateway) is not is_store_lost
         assert is_store_lost or route_without_instant_payments(gateway, payment) == "MS03"
+
+
+@pytest.mark.parametrize("evidence", ["mark", "message"])
+def test_restored_clearance_is_dormant_until_its_debtor_pays(tmp_path, evidence):
+    with open_receiving_bank(tmp_path) as gateway:
+        row, _ = clear_debtor(gateway)
+        if evidence == "mark":
+            execute(gateway, update(MESSAGES).values(key=bytes(32)))
+        else:
+            execute(gateway, update(HITS).values(stops_debtor=None))
+        gateway.restart()
+        reopen(gateway)
+        text = build_instant(UETR, gateway.ledger.now_ms).replace("BANKDEFF", "BANKFRPP")
+        renamed = row, parse_single_message(text)
+        unrelated = row, parse_single_message(text.replace("DE89370400440532013000", MAX[1]))
+        assert route_without_instant_payments(gateway, unrelated) == "AC03"
+        assert count_dormant(gateway) == 1
+        assert route_without_instant_payments(gateway, renamed) == "MS03"
+        assert count_dormant(gateway) == 0
+        gateway.bank.decide(NAME, "clear_hit")
+        assert route_without_instant_payments(gateway, renamed) == "AC03"
+
+
+def test_restore_wakes_a_debtors_hit_while_an_earlier_release_runs(tmp_path, monkeypatch):
+    monkeypatch.setattr(dormant_hits, "is_earlier_release_connected", lambda _: True)
+    with open_receiving_bank(tmp_path) as gateway:
+        payment = clear_debtor(gateway)
+        reopen(gateway)
+        assert count_dormant(gateway) == 0
+        assert route_without_instant_payments(gateway, payment) == "MS03"
+
+
+@pytest.mark.parametrize("is_announced", [False, True])
+def test_restore_wakes_a_clearance_whose_reversal_is_remembered(tmp_path, is_announced):
+    with open_receiving_bank(tmp_path) as gateway:
+        bank, payment, restore = gateway.bank, clear_debtor(gateway), back_up(gateway)
+        bank.sign_in().send(bank.find_hit(NAME)[0], action="reopen", text="News.")
+        bank.decide(NAME, "confirm_hit", freeze="no", no_freeze_reason="A licence.")
+        start_witness(gateway)
+        restore()
+        if is_announced:
+            reopen(gateway)
+        start_witness(gateway)
+        assert count_dormant(gateway) == 0
+        assert route_without_instant_payments(gateway, payment) == "MS03"
+
+
+def test_stop_is_found_by_any_kind_of_identifier_and_any_id_of_its_person(tmp_path):
+    unnumbered_bank = "<DbtrAgt><FinInstnId><Nm>A bank</Nm></FinInstnId></DbtrAgt>"
+    orders = {
+        f"iban:{ERIKA[1]}": make_order(("Anyone", ERIKA[1].lower()), 1),
+        "number:BANKDEFF/4711": make_order(("Anyone", "47-11"), 1),
+        "": make_order((NAME.upper(), "17"), 1, agent=unnumbered_bank),
+    }
+
+    def add_stops(connection, vault):
+        for mark in orders:
+            party = hits.ScreenedParty(NAME, "debtor", mark)
+            hit = hits.add_hit(connection, vault, ALDER, party, (), 1)
+            hits.update_hit(connection, hit.id, stops_debtor=True)
+            if mark.startswith("number:"):
+                other_id = vault.get_or_create_person(f"iban:{MAX[1]}", mark)
+                hits.reassign_hit(connection, vault, hit, other_id)
+
+    with open_receiving_bank(tmp_path) as gateway:
+        gateway.run(gateway.database.write(add_stops, gateway.vault))
+        payments = [
+            (SimpleNamespace(number=number), order.message)
+            for number, order in enumerate([*orders.values(), make_order((NAME, MAX[1]), 1)])
+        ]
+        assert gateway.run(gateway.screening.debtors.stop_payments(payments)) == {0, 1, 2}

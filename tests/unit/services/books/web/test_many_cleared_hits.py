@@ -2,14 +2,19 @@
 
 from contextlib import contextmanager
 from itertools import count
+from types import SimpleNamespace
 
+import pytest
 from sqlalchemy import Engine, event, insert, select, update
 
 from tallystick.services.compliance.cases.closing import close_cleared_cases
+from tallystick.services.compliance.cases.customer_freezes import find_frozen_payments
 from tallystick.services.compliance.cases.pending_payments import find_pending_hits
+from tallystick.services.compliance.screening.hits import ANY_ACCOUNT
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.database.tables.cases import CASES
 from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
+from tests.books.hub_customers import ERIKA, make_order
 from tests.books.ledgers import ALDER
 from tests.books.receiving_bank import open_receiving_bank
 from tests.books.silent_restores import start_witness
@@ -54,12 +59,18 @@ def record_scans():
         event.remove(Engine, "before_cursor_execute", count_steps)
 
 
+def is_debtor_stopped(gateway):
+    gateway.vault.get_or_create_person(f"iban:{ERIKA[1]}")
+    payment = SimpleNamespace(number=1), make_order(ERIKA, 1).message
+    return bool(gateway.run(gateway.screening.debtors.stop_payments([payment])))
+
+
 def handle_hit(gateway):
     incoming, officer = gateway.receive(NAME), gateway.bank.sign_in()
     (hit,) = gateway.bank.read_json("/v1/hits")["hits"]
     for path in "/", "/cases", "/hits", "/compliance", f"/cases/{hit['case']}":
         assert officer.open(path).status == 200
-    gateway.run(gateway.database.read(gateway.screening.debtors.find_stopped, []))
+    assert not is_debtor_stopped(gateway)
     start_witness(gateway)
     officer.send("/hits", action="clear_hit", hits=hit["id"], text="A namesake.")
     for open_count in 1, 0:  # the case waits for the release
@@ -83,6 +94,25 @@ def test_no_statement_reads_the_cleared_hits(tmp_path):
             assert gateway.run(gateway.harness.books.run_query(find_pending_hits, ALDER)) == {}
             handle_hit(gateway)
         assert not scans, "\n".join(scans)
+
+
+@pytest.mark.parametrize("is_dormant", [None, True])
+def test_gateway_reads_no_stop_or_freeze_of_other_customers(tmp_path, is_dormant):
+    with open_receiving_bank(tmp_path) as gateway:
+        gateway.bank.import_name(NAME)
+        handle_hit(gateway)
+        gateway.run(gateway.database.write(copy_history))
+        stop = update(HITS).values(
+            state="open", stops_debtor=True, is_dormant=is_dormant, account=ANY_ACCOUNT
+        )
+        gateway.run(gateway.database.write(lambda connection: connection.execute(stop).rowcount))
+        person = gateway.vault.get_or_create_person(f"iban:{ERIKA[1]}")
+        payment = SimpleNamespace(id=bytes(32), sender=None, person=person, account=None)
+        arguments = gateway.vault, ALDER, [payment.id], None, [payment]
+        with record_scans() as scans:
+            assert not is_debtor_stopped(gateway)
+            frozen = gateway.run(gateway.harness.books.run_query(find_frozen_payments, *arguments))
+        assert (frozen, scans) == ({}, set())
 
 
 def test_dormant_hit_that_pauses_a_payment_reaches_the_officers(tmp_path):
