@@ -8,7 +8,7 @@ and needs a new key. SQLite's single writer orders the two, and on PostgreSQL a 
 from collections.abc import Iterable
 from typing import Final
 
-from sqlalchemy import Connection, func, select
+from sqlalchemy import Connection, func, insert, select
 
 from tallystick.services.personal_data.person_keys import detach_identifiers
 from tallystick.services.personal_data.tables import ERASED
@@ -22,36 +22,57 @@ _ERASED_IDS: Final = select(ERASED.c.person).where(InKeyList(ERASED.c.person))
 
 
 def block_new_records(connection: Connection) -> None:
-    """Wait for the transactions that have called `require_not_erased`, and make later ones wait
-    until this one ends.
-    """
+    """Wait for the transactions that delay erasures, and make later ones wait for this one."""
     if connection.dialect.name == "postgresql":
         connection.execute(select(func.pg_advisory_xact_lock(_LOCK)))
 
 
+def refuse_new_records(connection: Connection, person: PersonId) -> None:
+    """Log an erasure that needs no checks, so that a later transaction finds all of its records."""
+    block_new_records(connection)
+    if not _find_erased_ids(connection, [person]):
+        connection.execute(insert(ERASED), {"person": person})
+
+
+def delay_erasures(connection: Connection) -> None:
+    """Make erasures wait until the transaction ends. Call it before changing a person's rows."""
+    if connection.dialect.name == "postgresql":
+        connection.execute(_SHARE_LOCK)
+
+
 def require_not_erased(connection: Connection, vault: Vault, people: Iterable[PersonId]) -> None:
-    """Admit new records about these people, and delay erasures until the transaction ends.
+    """Admit records that were encrypted for these people before the transaction began.
 
     Raises:
         SubjectErased: One of them has been erased. Looking them up again gives them a new key.
     """
-    if connection.dialect.name == "postgresql":
-        connection.execute(_SHARE_LOCK)
-    if detach_erased_ids(connection, vault, people):
+    delay_erasures(connection)
+    if erased_ids := _find_erased_ids(connection, people):
+        _detach_people(connection, vault, erased_ids)
         raise SubjectErased("a person in this request has just been erased; send it again")
 
 
-def detach_erased_ids(connection: Connection, vault: Vault, people: Iterable[PersonId]) -> bool:
-    """Free the identifiers of those ids whose erasure has committed. Return whether there were any.
+def free_erased_identifiers(connection: Connection, vault: Vault, marks: Iterable[str]) -> None:
+    """Make the next lookup of these identifiers create a new key if their erasure has committed.
 
-    No writer then waits for an interrupted erasure. Its keys remain, so it is still reported.
+    The caller must hold a lock that erasures wait for.
     """
-    erased_ids = [
+    if erased_ids := _find_erased_ids(connection, vault.find_own_ids(marks)):
+        _detach_people(connection, vault, erased_ids)
+
+
+def _find_erased_ids(connection: Connection, ids: Iterable[bytes]) -> list[PersonId]:
+    return [
         person
-        for batch in batched(set(people))
+        for batch in batched(set(ids))
         for person in connection.scalars(_ERASED_IDS, {"keys": batch})
     ]
-    if erased_ids:
-        cipher = vault.cipher_for_identifiers
-        vault.keys.write(lambda keys: detach_identifiers(keys, cipher, erased_ids))
-    return bool(erased_ids)
+
+
+def _detach_people(connection: Connection, vault: Vault, people: Iterable[PersonId]) -> None:
+    """Delete the identifiers of erased people, so that no writer waits for an interrupted erasure.
+    Their keys remain, so it is still reported.
+    """
+    linked_ids = (id_ for person in people for id_ in vault.get_ids_and_identifiers(person)[0])
+    erased_ids, cipher = _find_erased_ids(connection, linked_ids), vault.cipher_for_identifiers
+    vault.keys.write(lambda keys: detach_identifiers(keys, cipher, erased_ids))

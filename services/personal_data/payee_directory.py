@@ -11,7 +11,6 @@ and uniqueness in `payee_conflicts`.
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
-from itertools import chain
 from operator import attrgetter
 from os import urandom
 from typing import Any, Final
@@ -36,7 +35,7 @@ from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.personal_data.authors import resolve_pseudonyms
-from tallystick.services.personal_data.erasure_barrier import require_not_erased
+from tallystick.services.personal_data.erasure_barrier import delay_erasures
 from tallystick.services.personal_data.holdings import HOLDINGS
 from tallystick.services.personal_data.identifiers import (
     account_number_identifier,
@@ -375,6 +374,7 @@ def add_payees(
         raise bad_field_error(
             f"too many payees: at most {PAYEES_PER_REQUEST_MAX} can be added in one request"
         )
+    delay_erasures(connection)
     existing = _read_existing(connection, vault, bank, payees)
     plan = plan_additions(payees, existing, additional=additional)
     plan.unresolvable += iter_oversized_customers(connection, vault, bank, payees, plan)
@@ -384,7 +384,6 @@ def add_payees(
         _deactivate_entries(connection, plan.replaced_ids, author, now_ms)
         new_entries = {now_ms.to_bytes(6) + urandom(10): payee for payee in plan.new}
         owners = register_entries(connection, vault, bank, new_entries, shared_accounts, now_ms)
-        require_not_erased(connection, vault, chain.from_iterable(owners.values()))
         _insert_entries(connection, vault, bank, new_entries, owners, author, now_ms)
     return AddPayeesResult(len(plan.new), len(payees) - len(plan.new), len(plan.replaced_ids))
 

@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from sqlalchemy import Connection
 
+from tallystick.services.personal_data.erasure_barrier import free_erased_identifiers
 from tallystick.services.personal_data.holdings import (
     ACCOUNTS_PER_CUSTOMER_MAX,
     HOLDINGS,
@@ -21,6 +22,7 @@ from tallystick.services.personal_data.identifiers import (
 from tallystick.services.personal_data.name_index import read_identifiers
 from tallystick.services.personal_data.payee_conflicts import AdditionPlan, PayeeConflict
 from tallystick.services.personal_data.payee_entry import Payee
+from tallystick.services.personal_data.person_keys import select_unique_identifiers
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.bulk_insert import insert_mappings
 
@@ -48,6 +50,8 @@ def register_entries(
         else:
             subjects[entry_id] = [(name, *marks)]
     mark_sets = joined_sets + [marks for group in subjects.values() for marks in group]
+    unique_marks = {mark for marks in mark_sets for mark in select_unique_identifiers(marks)}
+    free_erased_identifiers(connection, vault, unique_marks)
     ids = dict(zip(mark_sets, vault.get_or_create_persons(mark_sets), strict=True))
     owners = {entry_id: [ids[marks] for marks in group] for entry_id, group in subjects.items()}
     rows = []

@@ -173,6 +173,7 @@ def _repeat_erasures(
     connection: Connection, vault: Vault, kinds: Sequence[RecordKind], ids: Sequence[PersonId]
 ) -> int:
     """Delete the records of a batch of ids, and return their number."""
+    erasure.lock_protections(connection)
     # Once the store has applied an erasure, records on its accounts are a returning customer's.
     unapplied_ids = set(ids) - find_present(connection, tables.ERASED.c.person, ids)
     logged_marks = vault.read_erasure_log(unapplied_ids).values()

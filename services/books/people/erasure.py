@@ -36,7 +36,7 @@ from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.shard_access import find_foreign_bank
 from tallystick.services.database.view_models import Balance, Line
 from tallystick.services.database.visibility import Viewer
-from tallystick.services.personal_data.erasure_barrier import block_new_records
+from tallystick.services.personal_data.erasure_barrier import block_new_records, refuse_new_records
 from tallystick.services.personal_data.holdings import read_customer_holdings
 from tallystick.services.personal_data.identifiers import ANYBODY
 from tallystick.services.personal_data.job_state import UNUSED, lock_jobs
@@ -406,5 +406,7 @@ async def discard_reports(books: Books, kinds: Sequence[RecordKind]) -> None:
     shared_id = await asyncio.to_thread(books.keys.find_person, ANYBODY)
     if shared_id is not None:
         subject = DataSubject((shared_id,), (ANYBODY,))
+        # Reports can be large, so payments do not wait for their deletion.
+        await books.database.write_durably(refuse_new_records, shared_id)
         await books.database.write_durably(delete_records, kinds, subject)
         await asyncio.to_thread(books.keys.destroy_keys, [shared_id])

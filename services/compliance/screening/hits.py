@@ -35,7 +35,7 @@ from tallystick.services.database.store.access_log import (
     lock_access_log_head,
 )
 from tallystick.services.database.tables.screening import BLOCKED, HITS, REQUESTS, SETTINGS, STOPPED
-from tallystick.services.personal_data.erasure_barrier import detach_erased_ids
+from tallystick.services.personal_data.erasure_barrier import free_erased_identifiers
 from tallystick.services.personal_data.identifiers import (
     ACCOUNT,
     NUMBER_MARK,
@@ -367,12 +367,10 @@ def add_hit(
     hit_id: bytes = b"",
 ) -> Hit:
     """Store a new, open hit. The caller must hold the bank's lock (`lock_access_log_head`)."""
-    person = vault.get_or_create_person(*party.marks)
-    while detach_erased_ids(connection, vault, [person]):
-        person = vault.get_or_create_person(*party.marks)
+    free_erased_identifiers(connection, vault, party.marks)
     hit = Hit(
         id=hit_id or urandom(ID_BYTES),
-        person=person,
+        person=vault.get_or_create_person(*party.marks),
         state="open",
         found_ms=now_ms,
         party=msgspec.structs.replace(party, is_instant=False),

@@ -16,6 +16,7 @@ from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.interbank import DIRECTORY
 from tallystick.services.iso.directory.signed_file import SignedDirectory, decode_directory
 from tallystick.services.personal_data import payee_directory
+from tallystick.services.personal_data.erasure_barrier import delay_erasures
 from tallystick.services.personal_data.payee_directory import Entry
 from tallystick.services.personal_data.payee_entry import Payee, bic_identifier
 from tallystick.services.personal_data.vault import Vault
@@ -71,6 +72,7 @@ def write_directory(
         if read_content(connection) == write.content:
             return
         raise conflict
+    delay_erasures(connection)
     for entry in write.ended:
         payee_directory.remove_payee(connection, bank, entry.id, author, now_ms)
     accounts = [payee.account for payee in write.added]

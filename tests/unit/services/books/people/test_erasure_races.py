@@ -22,7 +22,10 @@ from tallystick.services.compliance.cases.customer_freezes import freeze_custome
 from tallystick.services.compliance.screening import hits
 from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
-from tallystick.services.personal_data.identifiers import iban_identifier
+from tallystick.services.personal_data import payee_directory
+from tallystick.services.personal_data.erasure_barrier import require_not_erased
+from tallystick.services.personal_data.identifiers import ANYBODY, iban_identifier
+from tallystick.services.personal_data.payee_entry import Payee
 from tallystick.services.personal_data.vault import SubjectErased
 from tests.books.hub_customers import ERIKA
 from tests.books.ledgers import ALDER
@@ -146,9 +149,7 @@ async def list_erika(bank, _person=None):
 async def test_directory_entry_waits_and_is_added_under_a_new_key(bank, monkeypatch):
     add_entry = partial(list_erika, bank)
     adding = await write_during_erasure(bank, monkeypatch, add_entry, is_nightly=True)
-    with pytest.raises(SubjectErased):
-        await adding
-    assert (await add_entry()).added == 1
+    assert (await adding).added == (await add_entry()).known == 1
     assert await check_key_consistency(bank.books) == []
 
 
@@ -179,3 +180,32 @@ async def test_payment_after_the_last_check_prevents_the_erasure(bank, monkeypat
             bank.books, Mock(keep_years=0), KINDS, person, tmp_path / "certificate", "", Mock()
         )
     assert bank.vault.filter_not_erased([person])
+
+
+@pytest.mark.parametrize("new_iban", ["GB82WEST12345698765432", "GB33BUKB20201555555555"])
+async def test_customer_who_returns_during_their_erasure_keeps_their_ledger_account(bank, new_iban):
+    account = bytes(range(20))
+
+    async def list_customer(iban):
+        payees = [Payee("Ann Other", account, iban)]
+        await bank.database.write(payee_directory.add_payees, bank.vault, ALDER, payees, (), "", 1)
+
+    async def load_subject(iban):
+        (person,) = bank.vault.search_persons(iban)
+        return (await erasure.load_subject_data(bank.books, KINDS, person)).subject
+
+    await list_customer(old_iban := "GB82WEST12345698765432")
+    await bank.database.write(erasure.delete_records, KINDS, await load_subject(old_iban))
+    await list_customer(new_iban)
+    await repair(bank.books, KINDS)
+    assert account in (await load_subject(new_iban)).accounts
+
+
+async def test_report_request_is_refused_before_the_reports_are_deleted(bank, monkeypatch):
+    reports_id = bank.vault.get_or_create_person(ANYBODY)
+    monkeypatch.setattr(erasure, "delete_records", Mock(side_effect=OperationalError))
+    with pytest.raises(OperationalError):
+        await erasure.discard_reports(bank.books, KINDS)
+    with pytest.raises(SubjectErased):
+        await bank.database.write(require_not_erased, bank.vault, [reports_id])
+    assert bank.vault.get_or_create_person(ANYBODY) != reports_id
