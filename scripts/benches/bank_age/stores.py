@@ -22,12 +22,18 @@ T = TypeVar("T")
 
 SQLITE, POSTGRES = DATABASES = "sqlite", "postgresql"
 _SETTINGS = (
-    "shared_buffers = 2GB",
+    "shared_buffers = 6GB",
     "max_wal_size = 4GB",
     "log_min_duration_statement = 250",
     "log_parameter_max_length = 0",
 )
 _AGEING_SETTINGS = "fsync = off", "full_page_writes = off"
+_LOAD_INDEXES = """
+    CREATE EXTENSION pg_prewarm;
+    SELECT sum(pg_prewarm(indexrelid)) FROM pg_stat_user_indexes;
+    DROP EXTENSION pg_prewarm;
+"""
+"""A bank that has been running has its indexes in memory."""
 _SQLITE_BYTES = """
     SELECT (page_count - freelist_count) * page_size
     FROM pragma_page_count, pragma_freelist_count, pragma_page_size
@@ -56,6 +62,8 @@ def run_postgres(network: Path, is_ageing: bool = False) -> Iterator[int | None]
     (cluster.data / "postgresql.auto.conf").write_text("\n".join(settings))
     try:
         cluster.start()
+        if not is_ageing:
+            cluster.execute_sql(_LOAD_INDEXES, "books")
         yield dict(server.iter_processes())[cluster.name]
         cluster.execute_sql("CHECKPOINT")  # it can take longer than a shutdown may
     finally:
