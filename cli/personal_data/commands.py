@@ -266,9 +266,7 @@ def maintain(
     ] = False,
     minutes: Annotated[
         int | None,
-        typer.Option(
-            min=1, help="Stop the purge and the review after this long each, not 2 hours."
-        ),
+        typer.Option(min=1, help="Time limit of the purge, and of the review. The default is 120."),
     ] = None,
     as_json: Json = False,
 ) -> None:
@@ -323,7 +321,7 @@ async def _set_legal_hold(books: Books, text: str, reason: str, as_json: bool) -
     person = await find_person(books, KINDS, text, as_account=True)
     await erasure.set_legal_hold(books, person, reason, unix_ms())
     message = (
-        f"this person may not be erased: {reason}" if reason else "the legal hold has been lifted"
+        f"a legal hold has been placed: {reason}" if reason else "the legal hold has been lifted"
     )
     print_result(as_json, {"legal_hold": reason or None}, message)
 

@@ -16,7 +16,7 @@ NOT_ERASABLE: Final = (
     "files that users saved: statements, exports, printed pages",
     (
         "files in the gateway's directories that the bank's system has not collected: in, out, "
-        "received, booked"
+        "received, booked, credited, offers"
     ),
     "an account that the bank's settings files name",
     "data already sent to other banks, the person's own devices and webhook receivers",
@@ -102,6 +102,8 @@ def format_retention_result(result: RetentionResult, is_dry_run: bool) -> list[s
         lines.append(f"the time limit was reached, so this covers only some people; {advice}")
     lines.append(f"people {'to erase' if is_dry_run else 'erased'}: {result.erased:,}")
     lines += [f"  {identifier.replace(':', ' ', 1)}" for identifier in result.examples]
+    if result.examples and result.erased > len(result.examples):
+        lines.append(f"  and {result.erased - len(result.examples):,} more")
     return lines + [
         f"identifiers kept ({reason}): {count:,}" for reason, count in result.kept.items()
     ]
