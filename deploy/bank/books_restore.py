@@ -23,8 +23,8 @@ _ERASURE_LOGS_LOST = (
 _SCREENING_RESTORED = (
     "Warning: no payment is attested as clear until you import every sanctions list again. First"
     " repeat the freezes of hub customers, and add the payees, that are newer than the backup."
-    " Every cleared hit is open again, and its payments wait for your officers. Check the blocked"
-    " amounts with `tallystick fraud screening payments --bank BANK`."
+    " No clearance counts now: your officers get each hit again with its party's next payment."
+    " Check the blocked amounts with `tallystick fraud screening payments --bank BANK`."
 )
 
 

@@ -49,13 +49,10 @@ _UNREPORTED: Final = select(BLOCKED.c.hit, BLOCKED.c.payment).where(
 )
 
 
-def build_match_alert(
-    bank: int, hit: Hit, party: ScreenedParty, role: str, occasion: str, remark: str, now_ms: int
-) -> NewAlert:
-    """Return a hit's alert for one `occasion`, such as a payment. A `remark` comes first."""
+def describe_matches(hit: Hit) -> tuple[list[str], list[tuple[str, str]]]:
+    """Return why a hit's best list entries match, and the labelled details of those entries."""
     top_matches = hit.matches[:DESCRIBED_MAX]
-    reasons = [remark] if remark else []
-    reasons += [
+    reasons = [
         f'{match.list_name} entry {match.entry_id}, "{match.listed_name}", scores {match.score}: '
         f"{'; '.join(match.reasons)}."
         for match in top_matches
@@ -63,14 +60,26 @@ def build_match_alert(
     if omitted_count := len(hit.matches) - len(top_matches):
         reasons.append(f"{omitted_count} more entries match with lower scores.")
     facts = [
+        (f"{match.list_name} {match.entry_id}: {label}", text)
+        for match in top_matches
+        for label, text in match.details
+    ]
+    return reasons, facts
+
+
+def build_match_alert(
+    bank: int, hit: Hit, party: ScreenedParty, role: str, occasion: str, remark: str, now_ms: int
+) -> NewAlert:
+    """Return a hit's alert for one `occasion`, such as a payment. A `remark` comes first."""
+    reasons, entry_facts = describe_matches(hit)
+    if remark:
+        reasons.insert(0, remark)
+    facts = [
         (ROLE_FACT, role),
         ("Identifiers", ", ".join(party.identifiers)),
         ("Date of birth", party.birth_date),
+        *entry_facts,
     ]
-    for match in top_matches:
-        facts += [
-            (f"{match.list_name} {match.entry_id}: {label}", text) for label, text in match.details
-        ]
     return NewAlert(
         AlertSource.SANCTIONS,
         bank,

@@ -17,6 +17,7 @@ from tallystick.services.compliance.alerts import (
     NewAlert,
     raise_alerts,
 )
+from tallystick.services.compliance.cases.match_alerts import describe_matches
 from tallystick.services.compliance.screening import hits
 from tallystick.services.compliance.screening.requests import inbound_message_key
 from tallystick.services.compliance.screening.stopped_payments import stop_payment
@@ -104,7 +105,10 @@ def raise_hit_alert(
 ) -> None:
     """Put a hit into an open case, with the reason why officers must decide it."""
     party, key = hit.party, f"{hit.id.hex()} {title} {now_ms}"
-    details = AlertDetails((reason,), party.facts, party.display_name, hit.id.hex())
+    reasons, facts = ([], []) if hit.is_freeze else describe_matches(hit)
+    details = AlertDetails(
+        (reason, *reasons), (*party.facts, *facts), party.display_name, hit.id.hex()
+    )
     account = party.account if party.role == "customer" else None
     alert = NewAlert(AlertSource.SANCTIONS, bank, key, title, now_ms, account, details=details)
     raise_alerts(connection, [replace(alert, subject_marks=party.marks)], vault)

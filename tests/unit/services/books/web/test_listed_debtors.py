@@ -4,7 +4,7 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
-from sqlalchemy import update
+from sqlalchemy import insert, update
 
 from tallystick.services.books.backup.screening_state import (
     merge_screening_state,
@@ -14,7 +14,7 @@ from tallystick.services.compliance.cases.customer_freezes import read_freezes
 from tallystick.services.compliance.restores import dormant_hits
 from tallystick.services.compliance.restores.reopening import reopen_decisions
 from tallystick.services.compliance.screening import hits
-from tallystick.services.database.tables.gateway import MESSAGES, State
+from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES, State
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.messages.payment_status import Verdict
@@ -226,3 +226,25 @@ def test_stop_is_found_by_any_kind_of_identifier_and_any_id_of_its_person(tmp_pa
             for number, order in enumerate([*orders.values(), make_order((NAME, MAX[1]), 1)])
         ]
         assert gateway.run(gateway.screening.debtors.stop_payments(payments)) == {0, 1, 2}
+
+
+@pytest.mark.parametrize(("status", "dormant_count"), [("ACSC", 1), ("PDNG", 0)])
+def test_restore_screens_a_recent_payment_again_unless_it_settled(tmp_path, status, dormant_count):
+    with open_receiving_bank(tmp_path) as gateway:
+        clear_debtor(gateway)
+        answer = {"id": "1", "message": 1, "sealed": b"", "made_ms": 1, "staged": 0}
+        execute(gateway, insert(ANSWERS).values(status=status, **answer))
+        reopen(gateway)
+        gateway.bank.import_name("ANOTHER, Person")
+        gateway.screen()
+        assert count_dormant(gateway) == dormant_count
+
+
+def test_reopened_case_shows_the_list_entry(tmp_path):
+    with open_receiving_bank(tmp_path) as gateway:
+        payment = clear_debtor(gateway)
+        reopen(gateway)
+        assert route_without_instant_payments(gateway, payment) == "MS03"
+        gateway.work()
+        (case,) = gateway.bank.read_json("/v1/cases")["cases"]
+        assert "scores 100" in gateway.bank.sign_in().open(f"/cases/{case['number']}").text
