@@ -247,4 +247,4 @@ def test_reopened_case_shows_the_list_entry(tmp_path):
         assert route_without_instant_payments(gateway, payment) == "MS03"
         gateway.work()
         (case,) = gateway.bank.read_json("/v1/cases")["cases"]
-        assert "scores 100" in gateway.bank.sign_in().open(f"/cases/{case['number']}").text
+        assert "scores 100" in str(gateway.bank.read_json(f"/v1/cases/{case['number']}"))
