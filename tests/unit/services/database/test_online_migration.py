@@ -192,3 +192,20 @@ async def test_queues_are_vacuumed_whatever_their_size_also_after_a_rebuild(rele
     gateway_tables = {"iso_messages", "passed_messages", "instant_offers"}
     ledger_tables = {"waits_1", "parties_1", "waits_2", "parties_2"}
     assert await released.write(list_queues) == gateway_tables | ledger_tables
+
+
+async def test_planner_expects_one_entry_per_token_beside_a_pooled_account(released):
+    def estimate_entries(connection):
+        tokens = "CASE WHEN n % 3 = 0 THEN 'pooled' ELSE int4send(n) END"
+        rows = f"SELECT {tokens}, int4send(n) FROM generate_series(1, 30000) n"
+        connection.execute(text(f"INSERT INTO payee_marks {rows}"))
+        connection.execute(text("SET LOCAL default_statistics_target = 1"))  # a sample of 1 %
+        connection.execute(text("ANALYZE payee_marks"))
+        explain = text("EXPLAIN (FORMAT JSON) SELECT * FROM payee_marks WHERE token = 'other'")
+        before = connection.scalar(explain)[0]["Plan"]["Plan Rows"]
+        migrate(connection)
+        return before, connection.scalar(explain)[0]["Plan"]["Plan Rows"]
+
+    before, after = await released.write(estimate_entries)
+    assert before > 10
+    assert after <= 2
