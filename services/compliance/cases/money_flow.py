@@ -1,6 +1,6 @@
 """Sums a customer's settled payments by counterparty, for the picture on the case page."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
 from itertools import islice
 from typing import Final
@@ -104,7 +104,8 @@ def _read_name_keys(
     """Return the name key of each payment's counterparty, if their account has several names."""
     if snapshot.vault is None:
         return {}
-    ids = {row.counterparty for row in rows if row.counterparty}
+    counts = Counter(row.counterparty for row in rows if row.counterparty)
+    ids = {id_ for id_, count in counts.items() if count > 1}  # one payment needs no grouping
     names = read_identifiers(snapshot.vault, ids, NAMES)
     name_keys = {}
     for batch in batched(row for row in rows if len(names[row.counterparty or b""]) > 1):
