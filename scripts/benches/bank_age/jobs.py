@@ -67,7 +67,6 @@ class BankJobs:
     payment_count: int
     import_count: int
     has_past_payments: bool = False
-    peak_per_s: float = 0.0
 
     def read_usage(self, services: Iterable[str] = SERVICES) -> dict[str, Usage]:
         """Return each process's usage so far. PostgreSQL's memory is set by its configuration."""
@@ -92,12 +91,15 @@ class BankJobs:
         }
 
     async def measure_payments(self) -> Result:
+        per_s = 0.0
+
         async def pay(total: int) -> None:
+            nonlocal per_s
             started_s = time.monotonic()
             await run_concurrently(
                 lambda _, number: self.traffic.pay(number % 2 == 0), total, REQUESTS_MAX
             )
-            self.peak_per_s = total / (time.monotonic() - started_s)
+            per_s = total / (time.monotonic() - started_s)
             await asyncio.to_thread(self.bank.wait_until_current)
 
         await pay(1 + self.payment_count // 5)  # warm-up
@@ -107,7 +109,7 @@ class BankJobs:
         added_bytes = await asyncio.to_thread(measure_bytes) - before_bytes
         figures["total"] = {
             "cpu_ms": round(sum(usage["cpu_ms"] for usage in figures.values()), 2),
-            "per_s": round(self.peak_per_s),
+            "per_s": round(per_s),
             "bytes_each": added_bytes // self.payment_count,
         }
         return figures

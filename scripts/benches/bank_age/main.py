@@ -11,8 +11,9 @@ The job `payments` gives CPU time and bytes per payment, and `idle` the CPU time
 jobs per second. Times of pages and commands include PostgreSQL's.
 
 With --minutes, the bank instead pays on PostgreSQL at half of its peak rate, with ordinary and
-instant payments in both directions. Meanwhile it produces the day's statement, is backed up,
-imports customers and a list, erases a person and fails over.
+instant payments in both directions. The peak is the highest rate of that traffic at which no
+instant payment times out. Meanwhile the bank produces the day's statement, is backed up, imports
+customers and a list, erases a person and fails over.
 """
 
 import argparse

@@ -58,6 +58,8 @@ class Traffic:
         self.net_credit_minor = 0
         self.rejection_times_s: list[float] = []
         """When each instant payment was sent that did not settle."""
+        self.instant_durations_s: list[float] = []
+        """The time to each instant payment's final status."""
         self._customers, self._rng = max(customers, PARTIES_MIN), Random()
         self._sessions: dict[str, aiohttp.ClientSession] = {}
         self._expected: dict[tuple[str, str, str], asyncio.Event] = {}
@@ -92,6 +94,8 @@ class Traffic:
         async with asyncio.timeout(2 * TIMEOUT_S):
             async with nullcontext() if is_instant else self._requests:
                 response = await self._post_until_final(payer, render_payment(order))
+            if is_instant:
+                self.instant_durations_s.append(time.monotonic() - sent_s)
             if b"<TxSts>ACSC<" in response:
                 await asyncio.gather(*(file.wait() for file in files.values()))
                 self.net_credit_minor += -order.amount_minor if is_outgoing else order.amount_minor
