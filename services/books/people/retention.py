@@ -83,7 +83,8 @@ class RetentionRun:
             while position and not self._result.is_partial:
                 position = await self._review_page(position, should_stop)
         elif not self._result.paused:
-            position = await database.read(_POSITION.read) or b""
+            saved_position = await database.read(_POSITION.read)
+            position = saved_position or b""
             while not self._result.is_partial:
                 position = await self._review_page(position, should_stop)
                 await database.write(_POSITION.write, position)
