@@ -107,7 +107,7 @@ def erase(bank: Bank, iban: str) -> Usage:
     return bank.run("personal-data", "erase", iban, certificate, f"--config={config}", "--yes")
 
 
-def count_reviewed(bank: Bank) -> int:
+def count_kept_identifiers(bank: Bank) -> int:
     """Return the number of identifiers that the last `personal-data maintain` has kept."""
     output = (bank.party.folder / "personal-data-maintain.log").read_text().replace(",", "")
     return sum(map(int, re.findall(r"identifiers kept .*: (\d+)", output)))

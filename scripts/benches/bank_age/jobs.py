@@ -149,7 +149,7 @@ class BankJobs:
         """Review people for a minute. A counterparty who has never paid needs the full review."""
         arguments = f"--dry-run --minutes=1 {commands.BOOKS_CONFIG}"
         figures = await self._run_commands({"personal-data maintain": arguments})
-        return figures | {"people": {"reviewed": commands.count_reviewed(self.bank)}}
+        return figures | {"people": {"reviewed": commands.count_kept_identifiers(self.bank)}}
 
     async def measure_training(self) -> Result:
         return {"fraud train": await self.run(commands.train_model, self.bank)}
