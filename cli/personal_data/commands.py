@@ -6,7 +6,7 @@ import json
 import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
-from datetime import UTC, date, datetime
+from datetime import date
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -79,7 +79,7 @@ def show(
 
     async def show_person(books: Books, settings: "BooksConfig") -> None:
         data = await load_person(books, KINDS, person, NameChoice(names or (), is_all=True), "view")
-        today = datetime.now(UTC).date()
+        today = await erasure.fetch_retention_date(books)
         document = subject_data_to_json(data, settings.keep_years, today)
         document["names"] = list(data.names)
         print_result(as_json, document, *format_subject_data(data, settings.keep_years, today))
@@ -104,7 +104,7 @@ def export(
     async def export_person(books: Books, settings: "BooksConfig") -> None:
         check_writable(output, private=True)
         disclosure = await prepare_disclosure(books, person, NameChoice(names or (), all_names))
-        today = datetime.now(UTC).date()
+        today = await erasure.fetch_retention_date(books)
         document = subject_data_to_json(disclosure.data, settings.keep_years, today)
         for account, payments in zip(document["accounts"], disclosure.payments, strict=True):
             account["payments"] = [payment_to_json(payment) for payment in payments]

@@ -55,8 +55,7 @@ async def run_nightly_job(
         scrub_error = error
     if problems := await check_key_consistency(books):
         raise OperationalError(problems[0])
-    due_ms = await books.database.read(purge.read_purge_due_ms)
-    if due_ms is not None and due_ms <= now_ms:
+    if await books.database.read(purge.is_purge_due, now_ms):
         await purge.rotate_search_secret(books, kinds, start_timer(minutes))
     result = RetentionResult() if retention is None else await retention.run(start_timer(minutes))
     if scrub_error is not None:

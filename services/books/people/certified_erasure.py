@@ -76,7 +76,7 @@ async def erase_and_certify(
         ScrubFailed: The person was erased and the certificate was written, but traces remain.
     """
     check_writable(file, replace=False)
-    today = datetime.now(UTC).date()
+    today = await erasure.fetch_retention_date(books)
 
     async def load_if_erasable() -> SubjectData:
         data = await erasure.load_subject_data(books, kinds, person, choice)

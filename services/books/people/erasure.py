@@ -7,7 +7,7 @@ depends only on the person's own records; `purge` does the rest later.
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import date
+from datetime import UTC, date, datetime
 from itertools import product
 from os import urandom
 from typing import Final
@@ -120,14 +120,35 @@ class SubjectData:
                     f"account {account.account.hex()} still holds {codes}, so the person is "
                     "still a customer"
                 )
-        last_ms = self.last_activity_ms()
-        retained_until = None if last_ms is None else retention_end_date(last_ms, keep_years)
-        if retained_until is not None and retained_until > today:
+        if retained_until := _find_retention_end(self.last_activity_ms(), keep_years, today):
             reasons.append(
                 f"records must be retained until {retained_until}, {keep_years} years after the "
-                "most recent one (`keep_years` in books.toml)"
+                f"most recent one (`keep_years` in books.toml); the books have reached {today}"
             )
         return reasons
+
+
+def limit_to_ledger_time(snapshot: ReadSnapshot, now_ms: int) -> int:
+    """Return the time by which an erasure's waiting periods are judged.
+
+    It is the earlier of the host's time and the last indexed block's, so that neither a wrong clock
+    nor books that lag can shorten a period.
+    """
+    return min(now_ms, snapshot.as_of.time_ms)
+
+
+async def fetch_retention_date(books: Books) -> date:
+    """Return the date to pass as `today` to the functions that check a retention period."""
+    time_ms = await books.run_query(limit_to_ledger_time, unix_ms())
+    return datetime.fromtimestamp(time_ms / 1_000, UTC).date()
+
+
+def _find_retention_end(last_ms: int | None, keep_years: int, today: date) -> date | None:
+    """Return the end of the retention period, or None if no period is running."""
+    if last_ms is None or not keep_years:
+        return None
+    retained_until = retention_end_date(last_ms, keep_years)
+    return retained_until if retained_until > today else None
 
 
 async def load_subject_data(
@@ -202,10 +223,7 @@ def find_confidential_blockers(
     if any(record.is_open for record in records):
         return [_OPEN_REVIEW_MESSAGE]
     last_ms = max((record.when_ms for record in records), default=None)
-    if last_ms is None:
-        return []
-    retained_until = retention_end_date(last_ms, keep_years)
-    if retained_until > today:
+    if retained_until := _find_retention_end(last_ms, keep_years, today):
         return [f"compliance records must be retained until {retained_until} ({_CONFIDENTIAL})"]
     return []
 

@@ -52,6 +52,12 @@ def read_purge_due_ms(connection: Connection) -> int | None:
     return 0 if _ROTATION.read(connection) else _DUE_MS.read(connection)
 
 
+def is_purge_due(connection: Connection, now_ms: int) -> bool:
+    """A date beyond the delay came from a wrong clock, and would postpone every later purge."""
+    due_ms = read_purge_due_ms(connection)
+    return due_ms is not None and not 0 < due_ms - now_ms <= (PURGE_DELAY_DAYS + 1) * DAY_MS
+
+
 def is_scrub_quick(vault: Vault) -> bool:
     """Return whether the key database is small enough to be scrubbed at any time."""
     if vault.keys.read(vault.keys.drafts.list_names):  # only an online scrub destroys them

@@ -95,7 +95,7 @@ class RetentionRun:
 
     def _find_pause(self, connection: Connection) -> str:
         restored_ms = connection.scalar(select(func.max(RESTORES.c.restored_ms)))
-        if restored_ms is not None and self.now_ms < restored_ms + GRACE_MS:
+        if restored_ms is not None and self._read_time_ms(connection) < restored_ms + GRACE_MS:
             return f"the database was restored less than {GRACE_MS // DAY_MS} days ago"
         return "an earlier release is running" if is_earlier_release_connected(connection) else ""
 
@@ -156,7 +156,8 @@ class RetentionRun:
         reason: str | None = rules.find_obstacle(subject)
         if reason is None and not rules.has_records(subject):
             since_ms = _read_unused_since_ms(connection, subject.ids[0]) or self.now_ms
-            reason = Obstacle.NO_RECORDS if self.now_ms < since_ms + GRACE_MS else None
+            if self._read_time_ms(connection) < since_ms + GRACE_MS:
+                reason = Obstacle.NO_RECORDS
         return subject, reason
 
     def _mark_person_unused(self, connection: Connection, person: PersonId) -> None:
@@ -179,10 +180,13 @@ class RetentionRun:
             append_access_log_entry(connection, access)
         return subject, reason
 
+    def _read_time_ms(self, connection: Connection) -> int:
+        return erasure.limit_to_ledger_time(self.books.open_snapshot(connection), self.now_ms)
+
     def _open_rules(self, connection: Connection) -> RetentionRules:
         snapshot = self.books.open_snapshot(connection)
-        # Neither a wrong clock nor books that lag may shorten the period.
-        cutoff_ms = compute_cutoff_ms(min(self.now_ms, snapshot.as_of.time_ms), self.keep_years)
+        time_ms = erasure.limit_to_ledger_time(snapshot, self.now_ms)
+        cutoff_ms = compute_cutoff_ms(time_ms, self.keep_years)
         return RetentionRules(
             snapshot, self.books.keys, self.kinds, self.has_needed_messages, cutoff_ms
         )

@@ -2,7 +2,6 @@
 
 import asyncio
 import threading
-from datetime import UTC, datetime
 from functools import partial
 from unittest.mock import Mock
 
@@ -121,8 +120,7 @@ async def test_case_waits_and_is_refused(bank, monkeypatch):
 
 async def test_payment_during_the_prompt_prevents_the_erasure(bank, monkeypatch, tmp_path):
     await advance(bank, 3 * YEAR_MS)
-    clock = Mock(now=Mock(return_value=datetime.fromtimestamp(bank.ledger.now_ms / 1_000, UTC)))
-    monkeypatch.setattr(certified_erasure, "datetime", clock)
+    monkeypatch.setattr(erasure, "unix_ms", lambda: bank.ledger.now_ms)
     monkeypatch.setattr(certified_erasure, "sign_erasure_certificate", Mock(return_value=b""))
     load_subject_data, confirm = erasure.load_subject_data, Mock()
 

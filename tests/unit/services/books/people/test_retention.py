@@ -19,6 +19,7 @@ from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.books.app import nightly_job
 from tallystick.services.books.backup.key_reconciliation import check_key_consistency
 from tallystick.services.books.people import erasure, purge, retention_rules
+from tallystick.services.books.people.certified_erasure import ErasureForbidden, erase_and_certify
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.books.people.payee_directory import add_payees
 from tallystick.services.books.people.retention import GRACE_MS
@@ -157,6 +158,37 @@ async def test_wrong_clock_restore_size_and_late_hold_each_prevent_erasure(bank,
 
     assert Obstacle.LEGAL_HOLD in (await build_run(bank, place_hold_after_its_check).run()).kept
     assert list_known(bank) == [ERIKA, BAKER]
+
+
+async def test_wrong_clock_does_not_end_the_pause_after_a_restore(bank):
+    await advance(bank)
+    await execute(bank, insert(RESTORES).values(restored_ms=bank.ledger.now_ms))
+    early_run = build_run(bank)
+    early_run.now_ms += YEAR_MS
+    assert "restored" in (await early_run.run()).paused
+    assert list_known(bank) == [ERIKA, BAKER]
+
+
+@pytest.mark.parametrize(("ledger_years", "host_years"), [(0, 3), (3, 0)])
+async def test_manual_erasure_waits_for_both_the_ledger_and_the_clock(
+    bank, monkeypatch, tmp_path, ledger_years, host_years
+):
+    host_ms = bank.ledger.now_ms + host_years * YEAR_MS
+    monkeypatch.setattr(erasure, "unix_ms", lambda: host_ms)
+    await advance(bank, ledger_years * YEAR_MS)
+    (person,) = bank.vault.search_persons(ERIKA[1])
+    with pytest.raises(ErasureForbidden, match="must be retained until"):
+        await erase_and_certify(
+            bank.books, Mock(keep_years=1), KINDS, person, tmp_path / "certificate", "", Mock()
+        )
+    assert list_known(bank) == [ERIKA, BAKER]
+
+
+async def test_purge_that_a_wrong_clock_scheduled_is_due_immediately(bank):
+    now_ms = unix_ms()
+    await bank.database.write(purge.schedule_purge, now_ms + YEAR_MS)
+    assert await bank.database.read(purge.is_purge_due, now_ms)
+    assert not await bank.database.read(purge.is_purge_due, now_ms + YEAR_MS)
 
 
 @pytest.mark.parametrize("is_nightly", [True, False])
