@@ -16,6 +16,7 @@ from tallystick.cli.operator_support.options import (
     load_node_settings,
 )
 from tallystick.cli.operator_support.output import fail, print_result, print_text
+from tallystick.deploy.systemd.installed_units import adopt_installed_unit
 from tallystick.deploy.systemd.service_users import assign_users
 from tallystick.deploy.systemd.unit_files import Service
 
@@ -87,6 +88,7 @@ def install_node(
     if (backups or tiles) and (token is None or not token.is_file()):
         fail("--backups and --tiles require --token FILE to query the running node")
     service = build_node_service(settings, name, join)
+    service = adopt_installed_unit(service, Path("/"), is_named=bool(name))
     tasks = [
         build_task(settings, service, token, folder)
         for build_task, folder in task_folders

@@ -79,7 +79,7 @@ def build_units(
     shared = units[BOOKS].private
     hidden += tuple(path for unit in signers for path in unit.private if path not in shared)
     return [
-        replace(unit, hidden=tuple(path for path in hidden if not _uses_path(unit, path)))
+        replace(unit, hidden=tuple(path for path in hidden if not unit.uses_path(path)))
         for unit in units.values()
     ]
 
@@ -108,16 +108,9 @@ def _build_unit(service: BankService, name: str) -> Service:
     return requirements.build_gateway_service(load_gateway(config), config, name)
 
 
-def _uses_path(unit: Service, path: Path) -> bool:
-    return any(
-        own.is_relative_to(path) or path.is_relative_to(own)
-        for own in (*unit.private, *unit.writable, *unit.readable, *unit.credentials)
-    )
-
-
 def _check_excludes_root_keys(unit: Service, root_keys: tuple[Path, ...]) -> None:
     for path in root_keys:
-        if _uses_path(unit, path):
+        if unit.uses_path(path):
             raise OperationalError(
                 f"{unit.config} gives its service access to {path}, which unlocks a root key; move "
                 "the root key away, and run `tallystick bank setup` to give the service its own"

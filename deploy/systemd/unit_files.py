@@ -66,6 +66,13 @@ class Service:
     books_config: Path | None = None
     """The settings of the books service whose database this service uses."""
 
+    def uses_path(self, path: Path) -> bool:
+        """Return whether `path` is, contains or lies in one of the service's own paths."""
+        return any(
+            own.is_relative_to(path) or path.is_relative_to(own)
+            for own in (*self.private, *self.writable, *self.readable, *self.credentials)
+        )
+
     @property
     def text(self) -> str:
         """The content of the service unit file."""

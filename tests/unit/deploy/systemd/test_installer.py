@@ -11,6 +11,7 @@ import pytest
 
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
+from tallystick.deploy.systemd.installed_units import adopt_installed_unit
 from tallystick.deploy.systemd.installer import check_paths_visible, install_service
 from tallystick.deploy.systemd.service_requirements import build_node_service
 from tallystick.deploy.systemd.service_users import assign_users
@@ -79,6 +80,27 @@ def test_reinstall_applies_only_changes(root: Path, service: Service) -> None:
         "CAP_NET_BIND_SERVICE"
         in (root / "etc/systemd/system/tallystick-bank-a.service").read_text()
     )
+
+
+@pytest.mark.parametrize("name", ["", "tallystick-bank-a"])
+def test_reinstalled_node_keeps_its_unit_and_hidden_keys(
+    root: Path, service: Service, name: str
+) -> None:
+    hidden = Path("/var/lib/bank a/100% wallets"), Path("/var/lib/bank/tokens/issuer.key")
+    install_service(replace(service, hidden=(*hidden, service.config.parent / "keys")), root)
+    upgraded = replace(service, unit=name or "tallystick-node", command=("/opt/new/tallystick",))
+    adopted = adopt_installed_unit(upgraded, root, is_named=bool(name))
+    assert adopted == replace(upgraded, unit="tallystick-bank-a", hidden=hidden)
+
+
+def test_node_with_another_name_or_configuration_adopts_no_unit(
+    root: Path, service: Service
+) -> None:
+    install_service(service, root)
+    renamed = replace(service, unit="tallystick-other")
+    assert adopt_installed_unit(renamed, root, is_named=True) == renamed
+    other = replace(renamed, config=Path("/etc/other/node.toml"))
+    assert adopt_installed_unit(other, root, is_named=False) == other
 
 
 def test_install_refuses_to_overwrite_unrelated_unit(root: Path, service: Service) -> None:
