@@ -1,4 +1,4 @@
-"""Vacuum the existing generations' pending payments as queues."""
+"""Vacuum the screening requests and the existing generations' pending payments as queues."""
 
 import re
 
@@ -13,5 +13,5 @@ down_revision = "attestation_digests"
 
 def upgrade() -> None:
     for table in sa.inspect(op.get_bind()).get_table_names():
-        if re.fullmatch(r"(waits|parties)_[0-9]+", table):
+        if re.fullmatch(r"screening_requests|(waits|parties)_[0-9]+", table):
             vacuum_as_queue(op.get_bind(), table)

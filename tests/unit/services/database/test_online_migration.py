@@ -189,7 +189,7 @@ async def test_queues_are_vacuumed_whatever_their_size_also_after_a_rebuild(rele
         is_queue = "'autovacuum_vacuum_scale_factor=0' = ANY(reloptions)"
         return set(connection.scalars(text(f"SELECT relname FROM pg_class WHERE {is_queue}")))
 
-    gateway_tables = {"iso_messages", "passed_messages", "instant_offers"}
+    gateway_tables = {"iso_messages", "passed_messages", "instant_offers", "screening_requests"}
     ledger_tables = {"waits_1", "parties_1", "waits_2", "parties_2"}
     assert await released.write(list_queues) == gateway_tables | ledger_tables
 
