@@ -106,7 +106,13 @@ class RecordKind:
     retained and erased like any others, but no report, export or certificate mentions them.
     """
     tombstones: Callable[[Connection, Vault, DataSubject], Iterable[str]] | None = None
-    """Return the texts that must still be recognized after these records' erasure."""
+    """Return the texts that must still be recognized after these records' erasure, including those
+    of `DataSubject.records`. It only reads.
+    """
+    is_per_payment: bool = False
+    """Whether each payment adds a record whose time never changes. Listing these is slow, and
+    `tables.read_record_keys` shows whether one has been added.
+    """
 
 
 def record_identifier(kind: str, key: bytes) -> str:

@@ -45,6 +45,7 @@ from tallystick.services.personal_data.name_index import index_names
 from tallystick.services.personal_data.payee_records import PAYEE_RECORDS
 from tallystick.services.personal_data.person_keys import STORES
 from tallystick.services.personal_data.record_kinds import DataSubject, RecordKind
+from tallystick.services.personal_data.tombstones import add_tombstones
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched, find_present
 
@@ -179,7 +180,8 @@ def _repeat_erasures(
     logged_marks = vault.read_erasure_log(unapplied_ids).values()
     marks = tuple(mark for group in logged_marks for mark in group)
     subjects = [DataSubject(tuple(ids), marks)]
-    erasure.leave_tombstones(connection, vault, kinds, subjects[0])
+    tombstones = erasure.collect_tombstones(connection, vault, kinds, subjects[0])
+    add_tombstones(connection, vault, tombstones)
     if marks:
         subjects.append(DataSubject(tuple(ids), ()))
     counts = (erasure.delete_records(connection, kinds, subject) for subject in subjects)

@@ -329,6 +329,10 @@ async def erase_subject(
     # The two erasure logs name the single records under a separate id.
     log_ids = (PersonId(urandom(ID_BYTES)),) if shared.own_records else ()
     erased = DataSubject(subject.ids + log_ids, subject.identifiers + shared.own_records)
+    if checked_records is None:
+        checked_records = await books.database.read(read_record_keys, subject.ids)
+    # This decrypts every message, so it must precede the locks, for which payments wait.
+    tombstones = await books.database.read(collect_tombstones, vault, kinds, erased)
 
     def delete_unless_held(connection: Connection) -> dict[str, int]:
         lock_protections(connection)
@@ -342,14 +346,11 @@ async def erase_subject(
         confidential_records = _list_confidential_records(connection, vault, kinds, affected)
         if any(record.is_open for record in confidential_records):
             raise OperationalError(f"nothing was erased: {_OPEN_REVIEW_MESSAGE}")
-        if (
-            checked_records is not None
-            and read_record_keys(connection, subject.ids) - checked_records
-        ):
+        if read_record_keys(connection, subject.ids) - checked_records:
             raise OperationalError("nothing was erased: the person has a new record; try again")
         if shared.subject.ids:
             _forget_on_shared_accounts(vault, shared, log_ids)
-        leave_tombstones(connection, vault, kinds, erased)
+        add_tombstones(connection, vault, tombstones)
         return delete_records(connection, kinds, erased)
 
     deleted_counts = await books.database.write_durably(delete_unless_held)
@@ -387,15 +388,15 @@ class ScrubFailed(OperationalError):
         self.keys, self.records = keys, records
 
 
-def leave_tombstones(
+def collect_tombstones(
     connection: Connection, vault: Vault, kinds: Sequence[RecordKind], subject: DataSubject
-) -> None:
-    """Keep what duplicate checks need of the records that `delete_records` is about to delete."""
-    if records := subject.records:
-        adopt_records(connection, subject.ids[0], records)
+) -> set[str]:
+    """Return what duplicate checks need of the records that `delete_records` would delete."""
+    tombstones: set[str] = set()
     for kind in kinds:
         if kind.tombstones is not None:
-            add_tombstones(connection, vault, set(kind.tombstones(connection, vault, subject)))
+            tombstones.update(kind.tombstones(connection, vault, subject))
+    return tombstones
 
 
 def delete_records(

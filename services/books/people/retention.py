@@ -6,7 +6,7 @@ A run walks the keys in order. It saves its position, so the next run continues 
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Final
 
@@ -15,6 +15,7 @@ from sqlalchemy import Connection, func, insert, select
 from tallystick.common.time_units import DAY_MS
 from tallystick.services.books.people import erasure
 from tallystick.services.books.people.retention_rules import (
+    Assessment,
     MessageCheck,
     Obstacle,
     RetentionRules,
@@ -33,7 +34,7 @@ from tallystick.services.personal_data.identifier_cipher import CorruptIdentifie
 from tallystick.services.personal_data.identifiers import ANYBODY
 from tallystick.services.personal_data.job_state import UNUSED, JobState, lock_jobs
 from tallystick.services.personal_data.person_keys import PEOPLE
-from tallystick.services.personal_data.record_kinds import DataSubject, RecordKind
+from tallystick.services.personal_data.record_kinds import RecordKind
 from tallystick.services.personal_data.vault import CorruptRecord, PersonId
 from tallystick.services.sql.session_monitor import is_earlier_release_connected
 
@@ -121,15 +122,16 @@ class RetentionRun:
         """Erase a person, or return the reason to keep them."""
         database = self.books.database
         try:
-            subject, reason = await database.read(self._assess, person)
+            assessment = await database.read(self._assess, person)
         except (CorruptRecord, CorruptIdentifier):  # also the keys of a store that was lost
             return Obstacle.UNREADABLE
+        subject, reason = assessment.subject, assessment.obstacle
         if reason == Obstacle.NO_RECORDS and not self.is_dry_run:
             await database.write(self._mark_person_unused, subject.ids[0])
         if reason or subject.ids[:1] != (person,):  # the first id stands for all
             return reason
         if not self.is_dry_run:
-            erasing = asyncio.create_task(self._erase(person))
+            erasing = asyncio.create_task(self._erase(assessment))
             try:
                 return await asyncio.shield(erasing)
             finally:
@@ -139,46 +141,43 @@ class RetentionRun:
         self._result.erased += 1
         return None
 
-    async def _erase(self, person: PersonId) -> str | None:
-        subject, reason = await self.books.database.write_durably(
-            self._delete_expired_person, person
-        )
-        if subject.ids and not reason:
-            await asyncio.to_thread(self.books.keys.destroy_keys, subject.ids)
+    async def _erase(self, assessment: Assessment) -> str | None:
+        reason = await self.books.database.write_durably(self._delete_expired_person, assessment)
+        if not reason:
+            await asyncio.to_thread(self.books.keys.destroy_keys, assessment.subject.ids)
             self._result.erased += 1
         return reason
 
-    def _assess(self, connection: Connection, person: PersonId) -> tuple[DataSubject, str | None]:
+    def _assess(self, connection: Connection, person: PersonId) -> Assessment:
         rules = self._open_rules(connection)
         subject = rules.load_subject(person)
         if not subject.ids:  # erased together with an earlier id
-            return subject, None
-        reason: str | None = rules.find_obstacle(subject)
-        if reason is None and not rules.has_records(subject):
+            return Assessment(subject)
+        assessment = rules.assess(subject)
+        if assessment.obstacle is None and not rules.has_records(subject):
             since_ms = _read_unused_since_ms(connection, subject.ids[0]) or self.now_ms
             if self._read_time_ms(connection) < since_ms + GRACE_MS:
-                reason = Obstacle.NO_RECORDS
-        return subject, reason
+                return replace(assessment, obstacle=Obstacle.NO_RECORDS)
+        return assessment
 
     def _mark_person_unused(self, connection: Connection, person: PersonId) -> None:
         lock_jobs(connection)
         if _read_unused_since_ms(connection, person) is None:
             connection.execute(insert(UNUSED), {"person": person, "since_ms": self.now_ms})
 
-    def _delete_expired_person(
-        self, connection: Connection, person: PersonId
-    ) -> tuple[DataSubject, str | None]:
-        """Repeat every check, because a payment, case or hold may have arrived since."""
+    def _delete_expired_person(self, connection: Connection, assessment: Assessment) -> str | None:
+        """Return the reason to keep a person if a payment, case or hold has arrived meanwhile."""
         erasure.lock_protections(connection)
-        subject, reason = self._assess(connection, person)
-        reason = reason or self._find_pause(connection)
-        if subject.ids and not reason:
-            erasure.delete_records(connection, self.kinds, subject)
-            _HAS_STALE_REPORTS.write_if_absent(connection, True)
-            detail = f"person {person.hex()}, after {self.keep_years} years"
-            access = Access(OPERATOR, self.now_ms, OPERATOR_AUTHOR, AccessAction.ERASURE, detail)
-            append_access_log_entry(connection, access)
-        return subject, reason
+        if reason := self._open_rules(connection).recheck(assessment) or self._find_pause(
+            connection
+        ):
+            return reason
+        erasure.delete_records(connection, self.kinds, assessment.subject)
+        _HAS_STALE_REPORTS.write_if_absent(connection, True)
+        detail = f"person {assessment.subject.ids[0].hex()}, after {self.keep_years} years"
+        access = Access(OPERATOR, self.now_ms, OPERATOR_AUTHOR, AccessAction.ERASURE, detail)
+        append_access_log_entry(connection, access)
+        return None
 
     def _read_time_ms(self, connection: Connection) -> int:
         return erasure.limit_to_ledger_time(self.books.open_snapshot(connection), self.now_ms)

@@ -6,7 +6,7 @@ customer whose records their erasure would delete.
 """
 
 from collections.abc import Callable, Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
@@ -22,17 +22,17 @@ from tallystick.services.database.tables.customers import CUSTOMER_LIMITS, CUSTO
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.personal_data import holdings, payee_directory, person_keys
 from tallystick.services.personal_data.holdings import HOLDINGS
-from tallystick.services.personal_data.identifiers import ANYBODY, USER
+from tallystick.services.personal_data.identifiers import ANYBODY, USER, ledger_account_identifier
 from tallystick.services.personal_data.payee_directory import PAYEES
 from tallystick.services.personal_data.record_kinds import DataSubject, Record, RecordKind
-from tallystick.services.personal_data.tables import LINKS
+from tallystick.services.personal_data.tables import LINKS, read_record_keys
 from tallystick.services.personal_data.vault import PersonId, Vault
-from tallystick.services.sql.batches import find_present
+from tallystick.services.sql.batches import batched, find_present
 
 IDS_MAX: Final = 500
 """Maximum number of ids that expire together."""
 RECORDS_MAX: Final = 5_000
-"""Maximum number of a person's messages. They are checked and deleted in one transaction."""
+"""Maximum number of a person's messages. They are deleted in one transaction."""
 
 MessageCheck = Callable[[ReadSnapshot, Vault, Sequence[PersonId]], bool]
 """Returns whether the gateway still needs a message about these people."""
@@ -51,6 +51,19 @@ class Obstacle(StrEnum):
     SHARED = "records shared with a person who is kept"
     NO_RECORDS = "no records yet"
     UNREADABLE = "unreadable"
+
+
+@dataclass(frozen=True, slots=True)
+class Assessment:
+    """Why a person is kept, or else what `RetentionRules.recheck` needs before their erasure."""
+
+    subject: DataSubject
+    obstacle: Obstacle | None = None
+    record_keys: frozenset[bytes] = frozenset()
+    customers: frozenset[PersonId] = frozenset()
+    """The bank's customers in the person's records."""
+    parties: Sequence[DataSubject] = ()
+    """Everyone else in those records."""
 
 
 def find_active_ids(
@@ -101,17 +114,42 @@ class RetentionRules:
             pending = {id_ for id_ in pending - ids if len(id_) == person_keys.ID_BYTES}
         return DataSubject(tuple(sorted(ids)), tuple(sorted(marks)))
 
-    def find_obstacle(self, subject: DataSubject) -> Obstacle | None:
-        """Return the first reason to keep a person, or None if they may be erased."""
-        if obstacle := self._find_own_obstacle(subject):
-            return obstacle
-        if erasure.count_legal_hold_records(
-            self.snapshot.connection, self.vault, self.kinds, subject
-        ):
-            return Obstacle.LEGAL_HOLD
+    def assess(self, subject: DataSubject) -> Assessment:
+        """Find the first reason to keep a person. This reads each of their messages and parties."""
+        connection = self.snapshot.connection
+        if obstacle := self._find_own_obstacle(subject) or self._find_shared_hold(subject):
+            return Assessment(subject, obstacle)
         if self.has_needed_messages(self.snapshot, self.vault, subject.ids):
-            return Obstacle.MESSAGE
-        return Obstacle.SHARED if self._shares_retained_records(subject) else None
+            return Assessment(subject, Obstacle.MESSAGE)
+        others, customers = self._find_sharing_people(subject)
+        if find_active_ids(connection, customers, self.cutoff_ms):
+            return Assessment(subject, Obstacle.SHARED)
+        parties = []
+        for person in (others | customers).difference(subject.ids):
+            parties.append(party := self.load_subject(person))
+            if (person in customers or party.accounts) and self._find_own_obstacle(party):
+                return Assessment(subject, Obstacle.SHARED)
+        obstacle = Obstacle.SHARED if self._is_any_under_review(parties) else None
+        record_keys = read_record_keys(connection, subject.ids)
+        return Assessment(subject, obstacle, record_keys, frozenset(customers), parties)
+
+    def recheck(self, assessment: Assessment) -> Obstacle | None:
+        """Return a reason to keep a person that has arisen since an assessment found none.
+
+        Payments wait meanwhile, so this decrypts no message and checks the parties together.
+        """
+        connection, subject = self.snapshot.connection, assessment.subject
+        if (
+            self.load_subject(subject.ids[0]) != subject
+            or read_record_keys(connection, subject.ids) != assessment.record_keys
+        ):
+            return Obstacle.ACTIVE
+        rules = replace(self, kinds=[kind for kind in self.kinds if not kind.is_per_payment])
+        if obstacle := rules._find_own_obstacle(subject) or self._find_shared_hold(subject):
+            return obstacle
+        if find_active_ids(connection, assessment.customers, self.cutoff_ms):
+            return Obstacle.SHARED
+        return Obstacle.SHARED if self._is_any_under_review(assessment.parties) else None
 
     def has_records(self, subject: DataSubject) -> bool:
         return any(self._iter_records(subject, self.kinds))
@@ -138,6 +176,18 @@ class RetentionRules:
             )
         )
         return Obstacle.ACTIVE if is_active else None
+
+    def _find_shared_hold(self, subject: DataSubject) -> Obstacle | None:
+        connection = self.snapshot.connection
+        count = erasure.count_legal_hold_records(connection, self.vault, self.kinds, subject)
+        return Obstacle.LEGAL_HOLD if count else None
+
+    def _is_any_under_review(self, parties: Sequence[DataSubject]) -> bool:
+        ids = {id_ for party in parties for id_ in party.ids}
+        marks = {ledger_account_identifier(item) for party in parties for item in party.accounts}
+        groups = [DataSubject(tuple(batch), ()) for batch in batched(ids)]
+        groups += [DataSubject((), tuple(batch)) for batch in batched(marks)]
+        return any(map(self._is_under_review, groups))
 
     def _is_under_review(self, subject: DataSubject) -> bool:
         connection, controls = self.snapshot.connection, self.snapshot.tables.controls
@@ -166,7 +216,8 @@ class RetentionRules:
         may_have_paid = any(gap.end_ms >= self.cutoff_ms for gap in snapshot.gaps)
         return Obstacle.ACTIVE if may_have_paid else None
 
-    def _shares_retained_records(self, subject: DataSubject) -> bool:
+    def _find_sharing_people(self, subject: DataSubject) -> tuple[set[PersonId], set[PersonId]]:
+        """Return everyone who is linked to a person's records, and the customers in them."""
         connection, other = self.snapshot.connection, LINKS.alias("other")
         is_same_record = (other.c.kind == LINKS.c.kind) & (other.c.record == LINKS.c.record)
         query = select(other.c.person).join_from(LINKS, other, is_same_record)
@@ -175,14 +226,7 @@ class RetentionRules:
         customers |= find_present(connection, HOLDINGS.c.account, others)
         for row in iter_reference_rows(connection, subject):
             customers.update(decode_person_ids(row.people))
-        if find_active_ids(connection, customers, self.cutoff_ms):
-            return True
-        for person in (others | customers).difference(subject.ids):
-            party = self.load_subject(person)
-            is_customer = person in customers or party.accounts
-            if self._find_own_obstacle(party) if is_customer else self._is_under_review(party):
-                return True
-        return False
+        return others, customers
 
     def _iter_records(self, subject: DataSubject, kinds: Iterable[RecordKind]) -> Iterable[Record]:
         for kind in kinds:

@@ -208,5 +208,5 @@ def _erase_subject(connection: Connection, subject: DataSubject) -> int:
 
 
 CUSTOMER_PAYMENT_RECORDS: Final = RecordKind(
-    "customer payments", _iter_subject_records, _erase_subject
+    "customer payments", _iter_subject_records, _erase_subject, is_per_payment=True
 )

@@ -25,7 +25,7 @@ def iter_sent_tombstones(
     connection: Connection, vault: Vault, subject: DataSubject
 ) -> Iterator[str]:
     """Yield the tombstones of a person's payments from the bank's own hub."""
-    for keys in batched(find_linked_records(connection, message_store.KIND, subject.ids)):
+    for keys in batched(_list_keys(connection, message_store.KIND, subject)):
         rows = list(message_store.find_messages(connection, keys).values())
         for _, message in message_store.decrypt_intact_rows(vault, rows):
             if message and (uetr := _derive_resend_uetr(message)):
@@ -36,7 +36,7 @@ def iter_received_tombstones(
     connection: Connection, vault: Vault, subject: DataSubject
 ) -> Iterator[str]:
     """Yield the tombstones of a person's payments from other banks."""
-    for batch in batched(find_linked_records(connection, interbank_store.KIND, subject.ids)):
+    for batch in batched(_list_keys(connection, interbank_store.KIND, subject)):
         keys = [key for key in map(interbank_store.decode_key, batch) if key.side is Side.RECEIVED]
         rows = list(interbank_store.fetch_rows(connection, keys).values())
         for row, payment in decrypt_intact(partial(interbank_store.decrypt_payments, vault), rows):
@@ -55,6 +55,11 @@ def find_erased_transactions(
     uetrs = (derive_transaction_uetr(item.content) for item in messages if lacks_uetr(item))
     uetr_by_text = {_format_tombstone(uetr, sender): uetr for uetr in uetrs if uetr}
     return {uetr_by_text[text] for text in find_tombstones(connection, vault, uetr_by_text)}
+
+
+def _list_keys(connection: Connection, kind: str, subject: DataSubject) -> list[bytes]:
+    shared_keys = (key for record_kind, key in subject.records if record_kind == kind)
+    return sorted({*find_linked_records(connection, kind, subject.ids), *shared_keys})
 
 
 def _derive_resend_uetr(message: Message) -> str | None:

@@ -87,4 +87,5 @@ PASSED_RECORDS: Final = RecordKind(
     _erase_records,
     reassign=_reassign_records,
     tombstones=iter_received_tombstones,
+    is_per_payment=True,
 )

@@ -131,5 +131,6 @@ GATEWAY_RECORDS: Final = RecordKind(
     reassign=_reassign_messages,
     is_stale=has_stale_tokens,
     tombstones=iter_sent_tombstones,
+    is_per_payment=True,
 )
 """Also maintains the search tokens of interbank messages."""
