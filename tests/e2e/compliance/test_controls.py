@@ -31,6 +31,12 @@ from tests.virtual_clock import LIFETIME_S, VirtualClock
 GUIDE = Path(__file__).resolve().parents[3] / "docs/guides/aml-controls.md"
 HOUR_MS = 3_600_000
 REVIEWED = {"asset": "USD", "tier": 1, "one_payment": "1.00", "people_decide": "50000.00"}
+AUTHOR_ROLE = '[[bank_role]]\nrole = "limit-author"\nholder = "{CARLA}"\n'
+BANK_SETUP_STEPS = (
+    "holds set-reviewers $CARLA $DEV --dual-approval-above USD=100000.00",
+    "change author.toml --yes",
+    "controls stop-debits $BLOCKED",
+)
 
 
 def run_cli(*args: str) -> str:
@@ -67,7 +73,8 @@ def test_aml_controls_guide_matches_command_output(net: RunningNetwork) -> None:
     for name, login in ("CARLA", "carla-diaz"), ("DEV", "dev-patel"):
         add_staff_profile(net.folder, login, names[name])
         names[f"AS_{name}"] = f"--as {login} --keystore {name}.json --password-file own.password"
-    for line in "holds set-reviewers $CARLA $DEV", "controls stop-debits $BLOCKED":  # `bank setup`
+    Path("author.toml").write_text(AUTHOR_ROLE.format_map(names))
+    for line in BANK_SETUP_STEPS:
         output = run_cli(*Template(line).substitute(names).split(), "--as", "bank-a")
         assert output.startswith("exit 0"), output
     Path("order.pdf").write_bytes(b"%PDF order 17")
