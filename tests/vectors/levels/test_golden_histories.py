@@ -43,6 +43,7 @@ LEVEL_DIGESTS = {
     7: "901babcc1fe4094071c4015f8fc9da7a4e4a6214f0821a3146f808baaf974fe3",
     8: "eccdfb7d0eed41fec47cfa9202bb3b9f7c9dddfa1ca92f44836dc08af2d83237",
     9: "54a4270eb04312e6457f50eb52249dbe9e22544c8288df4f9c098d292a92a699",
+    10: "74ee3abc5a8f103f273d014c9456f6a7a0a700edcb1cea1ce234c95e53cd275b",
 }
 """Digests of the released protocol levels. These must never change."""
 LEVEL_7_CONSTANTS = {
@@ -108,6 +109,10 @@ LEVEL_8_CONSTANTS = {
 LEVEL_9_CONSTANTS = {
     customers: {"WORK_ROLE_HOLDERS": 20},
     second_approvals: {"APPROVAL_MS": 86_400_000, "OPEN_APPROVALS_MAX": 64, "WORK_REVIEWER": 6},
+}
+LEVEL_10_CONSTANTS = {
+    bounds: {"POOLED_BLOCKS_MAX": 100_000, "POOLED_WAITING_MAX": 100_000},
+    blocked_amounts: {"WORK_SEPARATE_BLOCK": 10},
 }
 UNCOVERED_REASONS = {RejectReason.TOO_MANY_BANKS.number, RejectReason.TOO_MANY_COUNTERS.number}
 """These need too long a history. `tests/unit/contracts` covers them."""
@@ -279,7 +284,12 @@ def test_level_9_keeps_its_costs_and_field_limits() -> None:
 
 @pytest.mark.parametrize(
     ("module", "constants"),
-    [*LEVEL_7_CONSTANTS.items(), *LEVEL_8_CONSTANTS.items(), *LEVEL_9_CONSTANTS.items()],
+    [
+        *LEVEL_7_CONSTANTS.items(),
+        *LEVEL_8_CONSTANTS.items(),
+        *LEVEL_9_CONSTANTS.items(),
+        *LEVEL_10_CONSTANTS.items(),
+    ],
 )
 def test_levels_keep_their_budgets_and_limits(module, constants) -> None:
     assert {name: getattr(module, name) for name in constants} == constants
