@@ -18,6 +18,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from sqlalchemy import Connection, Engine, Table, create_engine, inspect, select, text
 from sqlalchemy.engine import URL
+from sqlalchemy.pool import NullPool
 from sqlalchemy.schema import CreateTable
 from sqlalchemy.util.concurrency import await_only, greenlet_spawn, in_greenlet
 
@@ -359,19 +360,22 @@ class PostgresKeyDatabase:
             time.sleep(_POLL_S)
 
     def copy_to(self, path: Path) -> None:
-        def copy_tables(source: Connection) -> None:
+        def copy_tables(source: Connection) -> list[Table]:
             source.exec_driver_sql("SET LOCAL enable_seqscan = on")
-            engine = create_engine(URL.create("sqlite", database=os.fspath(path)))
-            try:
-                with engine.begin() as target:
-                    for table in ALL_TABLES:
-                        if inspect(source).has_table(table.name):
-                            _copy_table(source, target, table)
-            finally:
-                engine.dispose()
+            tables = [table for table in ALL_TABLES if inspect(source).has_table(table.name)]
+            with engine.begin() as target:
+                for table in tables:
+                    _copy_table(source, target, table)
+            return tables
 
+        url = URL.create("sqlite", database=os.fspath(path))
+        engine = create_engine(url, poolclass=NullPool)
         with _translate_errors(sqlite_error_message, str(path)):
-            self.run_transaction(copy_tables, "REPEATABLE READ")
+            tables = self.run_transaction(copy_tables, "REPEATABLE READ")
+            # Outside the snapshot, which keeps PostgreSQL from cleaning the queue tables.
+            with engine.begin() as target:
+                for index in (index for table in tables for index in table.indexes):
+                    index.create(target)
 
     def run_transaction(
         self, work: Callable[[Connection], T], isolation: str = "READ COMMITTED"
@@ -417,15 +421,13 @@ class PostgresKeyDatabase:
 
 
 def _copy_table(source: Connection, target: Connection, table: Table) -> None:
-    """Stream a table in key order and index it afterwards, which avoids random writes."""
+    """Stream a table in key order and without its indexes, which avoids random writes."""
     target.execute(CreateTable(table))
     query = select(table).order_by(*table.primary_key)
     for rows in source.execute(
         query.execution_options(yield_per=VALUES_PER_QUERY_MAX)
     ).partitions():
         insert_rows(target, table, list(map(tuple, rows)))
-    for index in table.indexes:
-        index.create(target)
 
 
 def read_store_secret(url: str, folder: Path) -> bytes | None:
