@@ -21,6 +21,7 @@ from hypothesis.internal.conjecture import providers
 from hypothesis.internal.constants_ast import Constants
 
 from localnet.waiting import DEFAULT_TIMEOUT_S, TIMEOUT_S
+from tallystick.common import process_priority
 from tests.failure_logs import MemoryLogger
 from tests.fork_server import ForkServer, use_fast_keystores
 
@@ -111,6 +112,14 @@ def avoid_repeated_work() -> Iterator[None]:
 def customize_child_processes() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PYTHONPATH", str(ROOT / "tests/child_startup"), prepend=os.pathsep)
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def keep_own_priority() -> Iterator[None]:
+    """A backup command that runs in this process would slow down all later tests."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(process_priority, "BACKGROUND_NICENESS", 0)
         yield
 
 

@@ -19,6 +19,7 @@ from tallystick.cli.operator_support.output import (
     print_line,
     print_result,
 )
+from tallystick.common.process_priority import lower_priority
 from tallystick.deploy.bank.books_backup import back_up_books
 from tallystick.deploy.bank.books_session import (
     read_erased_key_ids,
@@ -195,6 +196,7 @@ def backup(
     as_json: Json = False,
 ) -> None:
     """Back up the books database and its encryption key database. The services may keep running."""
+    lower_priority()
     result = back_up_books(load_config(config), config, to, keys_to)
     lines = [f"Backup: {result.folder}"]
     if result.keys_file is not None:
@@ -314,6 +316,7 @@ def prove(
     if bool(account) != bool(period):
         raise typer.BadParameter("specify both an account and --period, or neither")
     account_id = parse_account(account) if account else b""
+    lower_priority()
     proof_count = run_proof_generation(
         load_config(config), config, account_id, period, _print_progress
     )

@@ -120,7 +120,7 @@ class BenchBank:
             except ScriptError:
                 if time.monotonic() > deadline_s:
                     raise
-            time.sleep(2)  # The block follower has a low priority, so it needs an idle core.
+            time.sleep(2)  # leaves a core to the block follower
 
     def start_screening(self) -> None:
         """Run `compliance init` with the list, and start the fraud service."""

@@ -7,9 +7,7 @@ import sys
 
 
 def keep_priority(_increment: int) -> int:
-    """The books follower lowers its priority to yield to its validator. Beside other tests, it
-    would get a twentieth of a core, while every write waits for it.
-    """
+    """Beside other tests, a backup at its low priority would get a twentieth of a core."""
     return os.getpriority(os.PRIO_PROCESS, 0)
 
 

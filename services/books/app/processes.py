@@ -1,12 +1,11 @@
 """Entry points for the books service's two processes: the HTTP server and the block follower.
 
-The follower runs at low priority and is the only writer of ledger data. The processes communicate
-only through the database, so either can be killed at any time. The server starts the follower,
-restarts it if it exits, and stops it on shutdown.
+The follower is the only writer of ledger data. The processes communicate only through the database,
+so either can be killed at any time. The server starts the follower, restarts it if it exits, and
+stops it on shutdown.
 """
 
 import asyncio
-import os
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -52,8 +51,6 @@ SHUTDOWN_TIMEOUT_S: Final = 5.0
 """Time that the follower gets to exit before it is killed. The database rolls back unfinished
 work.
 """
-FOLLOWER_NICENESS: Final = 10
-"""The follower's niceness. It gets about a tenth of a busy core; idle priority could starve it."""
 
 log = structlog.get_logger("books")
 
@@ -90,14 +87,12 @@ def run_books(
 
 
 def run_follower(config: BooksConfig, config_path: Path, exit_on_stdin_close: bool) -> int:
-    """Index new blocks until SIGTERM, at low priority so that nodes on the same machine are not
-    slowed.
+    """Index new blocks until SIGTERM. Screening and delivery wait for the blocks, so the follower
+    keeps its normal priority.
 
     If `exit_on_stdin_close` is true, also stop when standard input is closed.
     """
     from tallystick.services.books.sync.block_follower import follow
-
-    os.nice(FOLLOWER_NICENESS)
 
     async def follow_until_stopped(stop: asyncio.Event) -> None:
         if exit_on_stdin_close:
