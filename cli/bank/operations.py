@@ -13,7 +13,6 @@ from tallystick.cli.ledger.progress_output import ProgressDisplay
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import print_result
 from tallystick.cli.systemd.commands import Print, install_units, require_root
-from tallystick.common.process_priority import lower_priority
 from tallystick.wallet.core.display_text import escape_controls
 
 if TYPE_CHECKING:
@@ -191,7 +190,6 @@ def backup(
     from tallystick.deploy.bank.backup import back_up_bank
     from tallystick.deploy.bank.services import find_bank_folder
 
-    lower_priority()
     result = back_up_bank(find_bank_folder(file), to, keys_to, keep)
     keys_folder = Path(result.keys, "folder")
     document = {"books": result.books, "ledger": result.ledger, "folder": str(keys_folder)}

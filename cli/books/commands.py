@@ -196,7 +196,6 @@ def backup(
     as_json: Json = False,
 ) -> None:
     """Back up the books database and its encryption key database. The services may keep running."""
-    lower_priority()
     result = back_up_books(load_config(config), config, to, keys_to)
     lines = [f"Backup: {result.folder}"]
     if result.keys_file is not None:

@@ -19,6 +19,7 @@ import msgspec
 from tallystick.common.atomic_files import sync_file, write_output
 from tallystick.common.errors import OperationalError, format_error
 from tallystick.common.terminal_output import print_warning
+from tallystick.deploy.bank.books_backup import lower_backup_priority
 from tallystick.deploy.bank.restore_record import BACKUP_RECORD, RESTORE_RECORD
 from tallystick.deploy.bank.root_key_files import list_root_key_files
 from tallystick.deploy.bank.services import BOOKS, FRAUD, GATEWAY, NODE, RUN_FOLDER, SETTINGS_FILES
@@ -98,7 +99,9 @@ def back_up_bank(folder: Path, to: Path, keys_to: Path, keep: int | None) -> Ban
     config = folder / SETTINGS_FILES[BOOKS]
     (folder / RUN_FOLDER).mkdir(0o700, exist_ok=True)
     try:
-        with report_backup(database_url(load_books(config), config.parent)):
+        settings = load_books(config)
+        lower_backup_priority(settings)
+        with report_backup(database_url(settings, config.parent)):
             backup, warnings = _rotate_backups(folder, to.resolve(), keys_to.resolve(), keep)
     except Exception as error:
         with suppress(OSError):

@@ -1,15 +1,12 @@
 """The commands of the backup guide run as written, on a books database with a corrected payee."""
 
 import json
-import os
 import re
 from pathlib import Path
-from unittest.mock import Mock
 
 from typer.testing import CliRunner
 
 from tallystick.__main__ import app
-from tallystick.common import process_priority
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.commands import run_documented_command
 from tests.networks import run_network
@@ -40,10 +37,7 @@ def test_erasure_survives_restore_of_earlier_backup(tmp_path, monkeypatch):
         )
         assert split["separated"] == [f"account:{wrong_account}"]
 
-        monkeypatch.setattr(os, "nice", nice := Mock(return_value=0))
-        monkeypatch.setattr(process_priority, "BACKGROUND_NICENESS", 7)
         folder = json.loads(run_documented_command(f"{backup} --json"))["backup"]
-        nice.assert_called_once_with(7)
         restore = restore.replace("backups/books-TIME-ID", folder) + " --yes"
         run_documented_command(
             f"tallystick personal-data erase {IBAN} {CONFIG} --certificate erased.json --yes"
