@@ -110,8 +110,8 @@ class RecordKind:
     of `DataSubject.records`. It only reads.
     """
     is_per_payment: bool = False
-    """Whether each payment adds a record whose time never changes. Listing these is slow, and
-    `tables.read_record_keys` shows whether one has been added.
+    """Whether each payment adds a record whose time never changes. Listing these is slow, so
+    the last check before an erasure looks only for new links and recent payments.
     """
 
 

@@ -123,7 +123,7 @@ class SubjectData:
         if retained_until := _find_retention_end(self.last_activity_ms(), keep_years, today):
             reasons.append(
                 f"records must be retained until {retained_until}, {keep_years} years after the "
-                f"most recent one (`keep_years` in books.toml); the books have reached {today}"
+                f"most recent one (`keep_years` in books.toml); checked as of {today}"
             )
         return reasons
 

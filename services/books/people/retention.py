@@ -96,7 +96,7 @@ class RetentionRun:
 
     def _find_pause(self, connection: Connection) -> str:
         restored_ms = connection.scalar(select(func.max(RESTORES.c.restored_ms)))
-        if restored_ms is not None and self._read_time_ms(connection) < restored_ms + GRACE_MS:
+        if restored_ms is not None and not self._has_passed(connection, restored_ms + GRACE_MS):
             return f"the database was restored less than {GRACE_MS // DAY_MS} days ago"
         return "an earlier release is running" if is_earlier_release_connected(connection) else ""
 
@@ -156,7 +156,7 @@ class RetentionRun:
         assessment = rules.assess(subject)
         if assessment.obstacle is None and not rules.has_records(subject):
             since_ms = _read_unused_since_ms(connection, subject.ids[0]) or self.now_ms
-            if self._read_time_ms(connection) < since_ms + GRACE_MS:
+            if not self._has_passed(connection, since_ms + GRACE_MS):
                 return replace(assessment, obstacle=Obstacle.NO_RECORDS)
         return assessment
 
@@ -179,8 +179,11 @@ class RetentionRun:
         append_access_log_entry(connection, access)
         return None
 
-    def _read_time_ms(self, connection: Connection) -> int:
-        return erasure.limit_to_ledger_time(self.books.open_snapshot(connection), self.now_ms)
+    def _has_passed(self, connection: Connection, time_ms: int) -> bool:
+        if self.now_ms < time_ms:  # books that were just restored may not be readable yet
+            return False
+        snapshot = self.books.open_snapshot(connection)
+        return erasure.limit_to_ledger_time(snapshot, self.now_ms) >= time_ms
 
     def _open_rules(self, connection: Connection) -> RetentionRules:
         snapshot = self.books.open_snapshot(connection)
