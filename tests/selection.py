@@ -49,7 +49,7 @@ LONG_TESTS = {
         "founds its own production network, because it shifts the clock"
     ),
     "tests/operations/test_upgrade.py::test_payments_settle_once_through_a_rolling_upgrade": (
-        "founds a production network with the previous release, and restarts every process"
+        "founds a network with an earlier release, and restarts every process"
     ),
     "tests/operations/test_year.py::test_banks_run_for_a_year_on_the_manuals_routine": (
         "founds a production network, and runs every party's routine on eight dates"

@@ -1,6 +1,7 @@
-"""Upgrades a production network from the previous release as the manual says, while hubs pay.
+"""Upgrades networks from earlier releases as the manual says, while hubs pay.
 
-bank-b has two machines on one PostgreSQL cluster, and upgrades first. bank-a has one machine.
+In the case `instances`, bank-b has two machines on one PostgreSQL cluster, and upgrades first.
+bank-a has one machine. The case `aged-systemd` is in `aged_upgrade`.
 """
 
 import os
@@ -11,6 +12,7 @@ import subprocess
 import sys
 import tomllib
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -26,12 +28,15 @@ from localnet.releases import find_release_unavailable_reason, unpack_previous_r
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.deploy.sandbox.founding import format_toml
 from tests.fork_server import ForkServer
+from tests.operations.aged_upgrade.procedure import upgrade_aged_network
 
 pytestmark = [pytest.mark.allow_lag, pytest.mark.real_timeouts]
 
 COMMIT, VERSION, OLD_LEVEL, NEW_LEVEL = "38c6d2d", "0.4.0", 8, NEWEST
 NEW_SETTINGS = ("four_eyes", "payers", "treasurers", "readers", "instant", "safe_refunds")
 NEW_FEATURES = "four_eyes = true\ninstant = true\n"
+IS_CONFIDENTIAL = os.environ.get("TALLYSTICK_TEST_FORM") == "confidential"
+CASES = ["instances"] if IS_CONFIDENTIAL else ["instances", "aged-systemd"]
 
 
 @pytest.fixture
@@ -148,11 +153,8 @@ class Upgrade:
         poll_wallets(settles_instantly, "every instant payment timed out")
 
 
-@pytest.mark.skipif("TALLYSTICK_SERVICES" not in os.environ, reason="requires Patroni and HAProxy")
-@pytest.mark.timeout(2_400)
-def test_payments_settle_once_through_a_rolling_upgrade(tmp_path, old_python):
-    is_confidential = os.environ.get("TALLYSTICK_TEST_FORM") == "confidential"
-    with run_hubs(tmp_path, 1, is_confidential, 86_400, old_python) as traffic:
+def upgrade_instances(folder: Path, old_python: str) -> None:
+    with run_hubs(folder, 1, IS_CONFIDENTIAL, 86_400, old_python) as traffic:
         upgrade = Upgrade(traffic)
         bank, sanctions = upgrade.bank, upgrade.sanctions
         traffic.start(0.15, [kind for kind in MIX if kind != hub_audit.ACCEPTED])
@@ -185,3 +187,13 @@ def test_payments_settle_once_through_a_rolling_upgrade(tmp_path, old_python):
         upgrade.enable_new_features()
         assert traffic.finish(sanctions.review_hits) == []
         print(f"{len(traffic.records.orders)} payments and returns")
+
+
+@pytest.mark.skipif("TALLYSTICK_SERVICES" not in os.environ, reason="requires real servers")
+@pytest.mark.timeout(3_600)
+@pytest.mark.parametrize("case", CASES)
+def test_payments_settle_once_through_a_rolling_upgrade(case, tmp_path, request):
+    if case == "instances":
+        upgrade_instances(tmp_path, request.getfixturevalue("old_python"))
+    else:
+        upgrade_aged_network(tmp_path)

@@ -1,0 +1,236 @@
+"""Follows docs/operations/upgrade.md under systemd, and prints each step's longest pause."""
+
+import json
+import re
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import chain, pairwise
+from pathlib import Path
+
+from localnet.hub_messages import Order, render_transfer
+from localnet.waiting import wait_until
+from tallystick.contracts.protocol_levels import NEWEST
+from tests.operations.aged_upgrade import previous_network
+from tests.operations.aged_upgrade.previous_network import (
+    BICS,
+    GOVERNOR,
+    HOME,
+    LISTED_NAMES,
+    NEW_VENV,
+    OLD_LEVEL,
+    OLD_VENV,
+    PARTIES,
+    STAFF,
+    WALLET_PARTIES,
+    Network,
+    Size,
+)
+from tests.operations.aged_upgrade.traffic import Traffic
+
+SERVICES = "books", "fraud", "gateway"
+REVIEWERS = STAFF[2:]
+BASELINE_ROUNDS = 3
+
+
+class AgedUpgrade:
+    """The operators' steps, and the checks of what the previous release has stored."""
+
+    def __init__(self, network: Network, size: Size) -> None:
+        self.network, self.size = network, size
+        counts = {"bank-a": size.customers, "bank-b": max(1, size.customers // 50)}
+        customers = {bank: previous_network.generate_customers(bank, counts[bank]) for bank in BICS}
+        self.traffic = Traffic(network, customers)
+        self.hub, self.payee_hub = self.traffic.hubs.values()
+        self.customer = customers["bank-a"][0]
+        self.cleared_party = self.payee_hub.new_customer(LISTED_NAMES["bank-a"])
+
+    def age_banks(self) -> None:
+        self.traffic.pay_history(self.size.payments)
+        for bank, customers in self.traffic.customers.items():
+            previous_network.import_customers(self.network, bank, customers)
+        self.clear_hit(self.send_listed_payment(self.cleared_party))
+
+    def send_listed_payment(self, creditor=None) -> Order:
+        """Pay a namesake of bank-a's list entry, and wait until screening has raised a hit."""
+        creditor = creditor or self.payee_hub.new_customer(LISTED_NAMES["bank-a"])
+        order = self.hub.send(self.customer, creditor, "7.00")
+        self.hub.wait_for_status(order, "PDNG")
+        wait_until(self.list_hits, "the payment has no hit")
+        return order
+
+    def list_hits(self, options: str = "") -> list[dict]:
+        command = f"hits list {options} --network bank-a --as {REVIEWERS[0]}"
+        return self.network.query(command)["hits"]
+
+    def clear_hit(self, order: Order) -> None:
+        (hit,) = self.list_hits()
+        assert "ACSC" not in {status.code for status in self.hub.list_statuses(order)}
+        for name in REVIEWERS:
+            self.network.run(
+                f"tallystick hits clear {hit['case']} {hit['id']} --reason 'Another company.' "
+                f"--network bank-a --as {name} -k /root/{name}.json --password-file /root/password"
+            )
+        self.traffic.wait_until_settled([order])
+
+    @contextmanager
+    def measure(self, step: str) -> Iterator[None]:
+        """Print the longest pauses that end in a step. It lasts until a later payment settles."""
+        traffic, start_s = self.traffic, time.time()
+        yield
+        traffic.wait_until_settled(traffic.send_both_ways())
+        banks = {bank: list(times.values()) for bank, times in traffic.settled_s.items()}
+        ledger = chain(*banks.values(), *map(traffic.list_transfer_times_s, WALLET_PARTIES))
+        pauses = (
+            f"{name} {find_longest_pause_s(times_s, start_s):5.1f} s"
+            for name, times_s in {"ledger": ledger, **banks}.items()
+        )
+        print(f"{step:<30} took {time.time() - start_s:3.0f} s, pauses:", *pauses, flush=True)
+
+    def measure_baseline(self, step: str) -> None:
+        with self.measure(step):
+            for _ in range(BASELINE_ROUNDS):
+                self.traffic.wait_until_settled(self.traffic.send_both_ways())
+
+    def upgrade_nodes(self) -> None:
+        self.network.run(f"ln -sf {NEW_VENV}/bin/tallystick /usr/local/bin/")
+        for party in PARTIES:
+            with self.measure(f"{party}: node"):
+                self.network.run(
+                    f"systemctl stop tallystick-{party}-node\n"
+                    f"tallystick node install --config {party}/node/node.toml\n"
+                    f"systemctl start tallystick-{party}-node"
+                )
+                self.network.wait_for_node(party)
+
+    def upgrade_services(self, bank: str) -> None:
+        run, migrate = self.network.run, f"books migrate --config {bank}/books/books.toml"
+        with self.measure(f"{bank}: bank backup"):
+            run(f"tallystick bank backup {bank} --to /srv/{bank} --keys-to /mnt/{bank} --keep 7")
+        with self.measure(f"{bank}: books migrate"):
+            print(run(f"tallystick {migrate}"))
+        with self.measure(f"{bank}: restart"):
+            run(f"tallystick bank install {HOME}/{bank}")
+            run(f"systemctl restart tallystick-{bank}-{{{','.join(SERVICES)}}}")
+            self.network.wait_for_services(bank)
+        with self.measure(f"{bank}: bank setup"):
+            print(run(f"tallystick bank setup {bank} --yes"))
+        with self.measure(f"{bank}: books migrate again"):
+            assert self.network.query(migrate)["complete"]
+
+    def upgrade_wallets(self) -> None:
+        with self.measure("wallets"):
+            for party in WALLET_PARTIES:
+                self.traffic.stop_wallet(party)
+                self.traffic.start_wallet(party, NEW_VENV)
+
+    def raise_level(self) -> None:
+        assert self.fetch_levels() == {OLD_LEVEL}
+        with self.measure("protocol level"):
+            self.network.run("mkdir ready")
+            for party in PARTIES:
+                level, options = "tallystick network level", f"--network {party}"
+                # It exits with 1, because it remembers the clients from before their upgrade.
+                print(self.network.run(f"{level} clients {options} --as {party} || test $? = 1"))
+                self.network.run(
+                    f"{level} ready --latest {options} --token-file {party}/tokens/operator.jwt "
+                    f"--out ready/{party}.json"
+                )
+            self.network.run(
+                "tallystick network level raise --latest --ready ready/ "
+                f"--network {GOVERNOR} --as {GOVERNOR}"
+            )
+        wait_until(lambda: self.fetch_levels() == {NEWEST}, "a node is at the old level")
+
+    def fetch_levels(self) -> set[int]:
+        commands = (f"network level show --network {party} --as {party}" for party in PARTIES)
+        return {self.network.query(command)["level"] for command in commands}
+
+    def check_units(self) -> None:
+        """Each server has one unit, which runs the new release and has never crashed."""
+        units = [f"tallystick-{party}-node" for party in PARTIES]
+        units += [f"tallystick-{bank}-{service}" for bank in BICS for service in SERVICES]
+        files = (self.network.machine.root / "etc/systemd/system").glob("tallystick*")
+        assert {file.stem for file in files} == set(units)
+        for unit in units:
+            pid = self.network.run(f"systemctl show --value -p MainPID {unit}")
+            assert f"{NEW_VENV}/bin/" in self.network.run(f"cat /proc/{pid}/cmdline"), unit
+        for bank in BICS:
+            hidden = self.network.run(f"systemctl show -p InaccessiblePaths tallystick-{bank}-node")
+            assert f"{HOME}/{bank}/wallets" in hidden
+        journal = self.network.run("journalctl --no-pager _PID=1")
+        assert re.findall(r"tallystick-.*(?:Failed with result|Scheduled restart).*", journal) == []
+
+    def check_old_data(self) -> None:
+        """The first payment, a customer and the cleared hit are all still known."""
+        hub, order = self.hub, self.hub.orders[0]
+        assert hub.query_status(order).code == "ACSC"
+        # If this duplicate were paid, the audit would find a second booking.
+        (self.network.machine.root / "root/payment.xml").write_text(
+            render_transfer(order, hub.business_date)
+        )
+        response = self.network.run(
+            "tallystick iso send ~/payment.xml --config bank-a/iso/iso.toml"
+        )
+        assert "ACSC" in response
+        command = f"payees list {self.customer.iban} --network bank-a --as payees"
+        assert [entry["name"] for entry in self.network.query(command)["payees"]] == [
+            self.customer.name
+        ]
+        self.traffic.wait_until_settled([hub.send(self.customer, self.cleared_party, "8.00")])
+
+    def check_fraud_history(self) -> None:
+        """Each fraud service has imported the history of the debtors of the old payments."""
+        for bank, hub in self.traffic.hubs.items():
+            log = self.network.run(f"journalctl -o cat -u tallystick-{bank}-fraud")
+            (line,) = re.findall(r".*importing the payment history.*", log)
+            debtors = {order.debtor for order in hub.orders[: self.size.payments // 2]}
+            assert json.loads(line)["parties"] >= len(debtors)
+
+    def check_banks(self) -> None:
+        for bank in BICS:
+            print(self.network.run(f"tallystick bank check {bank} || test $? = 3"))
+
+
+def find_longest_pause_s(times_s, start_s: float) -> float:
+    return max(end_s - begin_s for begin_s, end_s in pairwise(sorted(times_s)) if end_s > start_s)
+
+
+def upgrade_under_traffic(upgrade: AgedUpgrade) -> None:
+    traffic = upgrade.traffic
+    for party in WALLET_PARTIES:
+        traffic.start_wallet(party, OLD_VENV)
+    with traffic.keep_paying():
+        traffic.wait_until_settled(traffic.send_both_ways())
+        upgrade.measure_baseline("before the upgrade")
+        upgrade.upgrade_nodes()
+        for bank in BICS:
+            upgrade.upgrade_services(bank)
+        upgrade.upgrade_wallets()
+        upgrade.raise_level()
+        upgrade.measure_baseline("after the upgrade")
+    for party in WALLET_PARTIES:
+        traffic.stop_wallet(party)
+
+
+def upgrade_aged_network(folder: Path) -> None:
+    size = Size.read_from_environment()
+    print(size, flush=True)
+    with previous_network.boot_machine(folder) as machine:
+        network = Network(machine)
+        previous_network.found_network(network, size.blocks)
+        previous_network.set_up_banks(network)
+        previous_network.install_units(network)
+        upgrade = AgedUpgrade(network, size)
+        upgrade.age_banks()
+        held_order = upgrade.send_listed_payment()
+
+        upgrade_under_traffic(upgrade)
+
+        upgrade.check_old_data()
+        upgrade.check_fraud_history()
+        upgrade.clear_hit(held_order)
+        upgrade.clear_hit(upgrade.send_listed_payment())
+        upgrade.traffic.audit_payments()
+        upgrade.check_units()
+        upgrade.check_banks()
