@@ -237,4 +237,4 @@ def import_customers(network: Network, bank: str, customers: list[Customer]) -> 
         batch = customers[start : start + IMPORT_ROWS_MAX]
         rows = "".join(f"{customer.name},{customer.iban},{account}\n" for customer in batch)
         (network.machine.root / "root/customers.csv").write_text(f"name,iban,account\n{rows}")
-        network.run(f"tallystick payees import /root/customers.csv --network {bank} --as payees")
+        network.run(f"tallystick payees import ~/customers.csv --network {bank} --as payees")

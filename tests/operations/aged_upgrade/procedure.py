@@ -69,7 +69,7 @@ class AgedUpgrade:
         for name in REVIEWERS:
             self.network.run(
                 f"tallystick hits clear {hit['case']} {hit['id']} --reason 'Another company.' "
-                f"--network bank-a --as {name} -k /root/{name}.json --password-file /root/password"
+                f"--network bank-a --as {name} -k ~/{name}.json --password-file ~/password"
             )
         self.traffic.wait_until_settled([order])
 
