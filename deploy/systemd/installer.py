@@ -245,10 +245,13 @@ def _check_no_foreign_files(service: Service, account: Account, former: Account)
 
 def _chown(path: Path, account: Account) -> bool:
     """Make the user the owner of `path` without following symlinks, and return whether the owner
-    changed.
+    changed. A running service may have removed the file since it was listed.
     """
-    stats = path.lstat()
-    if (stats.st_uid, stats.st_gid) == (account.uid, account.gid):
+    try:
+        stats = path.lstat()
+        if (stats.st_uid, stats.st_gid) == (account.uid, account.gid):
+            return False
+        os.chown(path, account.uid, account.gid, follow_symlinks=False)
+    except FileNotFoundError:
         return False
-    os.chown(path, account.uid, account.gid, follow_symlinks=False)
     return True

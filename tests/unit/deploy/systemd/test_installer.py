@@ -72,6 +72,15 @@ def test_install_gives_keys_and_data_to_service_user(root: Path, service: Servic
     assert unit.read_text() == service.text
 
 
+def test_install_skips_a_file_that_the_running_service_has_removed(
+    root: Path, service: Service, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    walk = "tallystick.deploy.systemd.installer.walk_user_entries"
+    monkeypatch.setattr(walk, lambda folder: [folder / "consumed.xml"])
+    install_service(service, root)
+    assert service.writable[0].stat().st_uid == UID
+
+
 def test_reinstall_applies_only_changes(root: Path, service: Service) -> None:
     install_service(service, root)
     _, changes = install_service(replace(service, ports=(443,)), root)
