@@ -87,8 +87,7 @@ def install_node(
     task_folders = [(build_backup_task, backups), (build_tiles_task, tiles)]
     if (backups or tiles) and (token is None or not token.is_file()):
         fail("--backups and --tiles require --token FILE to query the running node")
-    service = build_node_service(settings, name, join)
-    service = adopt_installed_unit(service, Path("/"), is_named=bool(name))
+    service = _adopt_unit(build_node_service(settings, name, join), name)
     tasks = [
         build_task(settings, service, token, folder)
         for build_task, folder in task_folders
@@ -107,7 +106,8 @@ def install_books(
     from tallystick.services.runtime.books_config import load_config
 
     require_root(only_print)
-    install_units([build_books_service(load_config(config), config, name)], only_print, as_json)
+    service = build_books_service(load_config(config), config, name)
+    install_units([_adopt_unit(service, name)], only_print, as_json)
 
 
 def install_web3(
@@ -171,7 +171,8 @@ def install_hub(
     from tallystick.services.iso.config import load_config
 
     require_root(only_print)
-    install_units([build_gateway_service(load_config(config), config, name)], only_print, as_json)
+    service = build_gateway_service(load_config(config), config, name)
+    install_units([_adopt_unit(service, name)], only_print, as_json)
 
 
 def install_fraud(
@@ -187,7 +188,13 @@ def install_fraud(
     from tallystick.services.fraud.config import load_config
 
     require_root(only_print)
-    install_units([build_fraud_service(load_config(config), config, name)], only_print, as_json)
+    service = build_fraud_service(load_config(config), config, name)
+    install_units([_adopt_unit(service, name)], only_print, as_json)
+
+
+def _adopt_unit(service: Service, name: str) -> Service:
+    """`bank install` may have installed this service under a name that the operator never gave."""
+    return adopt_installed_unit(service, Path("/"), is_named=bool(name))
 
 
 def require_root(only_print: bool) -> None:
