@@ -18,7 +18,7 @@ from localnet.errors import ScriptError
 
 INSTANT_EVERY = 5
 """Every fifth payment is instant. It is odd, because the direction alternates."""
-FIRST_STEP_PER_S = 10.0
+FIRST_STEP_PER_S = 4.0
 STEP_FACTOR = 1.25
 STEP_S = 20
 
