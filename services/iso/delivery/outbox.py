@@ -83,8 +83,10 @@ class Outbox:
             async with self._lock_folder(kind) as folder:
                 return await self._write_files(folder, files, record)
         entries = await self._commit(record)
-        if entries and self.folder is not None:
-            await self._flush_kind(kind)
+        if self.folder is not None:
+            # `run` writes any backlog. A large report would keep this caller waiting for minutes.
+            for _ in range(0, len(entries), BATCH_MAX):
+                await self._write_next_batch(kind)
         return entries
 
     async def fetch(
@@ -145,26 +147,24 @@ class Outbox:
         kinds = [kind for kind in self._folders if only in (None, kind)]
         has_entries = kinds and await self._claim(kinds, 1, 0)
         for kind in kinds:
-            if has_entries or kind not in self._recovered:
-                await self._flush_kind(kind)
+            has_more = bool(has_entries) or kind not in self._recovered
+            while has_more:
+                has_more = await self._write_next_batch(kind)
 
-    async def _flush_kind(self, kind: Kind) -> None:
-        has_more = True
-        while has_more:
-            async with self._lock_folder(kind) as folder:
-                entries = await self._claim([kind], BATCH_MAX, FOLDER_CLAIM_MS)
-                folder_id = await asyncio.to_thread(folder.read_id)
-                # These were published, but a database failover lost their acknowledgement.
-                await self.acknowledge([item.id for item in entries if item.staged_in == folder_id])
-                contents = await self._load(
-                    [item for item in entries if item.staged_in != folder_id]
-                )
-                if files := {entry.file_name: data for entry, data in contents.items() if data}:
-                    loaded = [entry for entry, data in contents.items() if data]
-                    record = partial(outbox_store.lock_entries, entries=loaded)
-                    await self._write_files(folder, files, record)
-            is_full = len(entries) == BATCH_MAX or any(entry.report_bytes for entry in entries)
-            has_more = is_full and bool(contents)
+    async def _write_next_batch(self, kind: Kind) -> bool:
+        """Write the files of the oldest unclaimed entries, and return whether more may follow."""
+        async with self._lock_folder(kind) as folder:
+            entries = await self._claim([kind], BATCH_MAX, FOLDER_CLAIM_MS)
+            folder_id = await asyncio.to_thread(folder.read_id)
+            # These were published, but a database failover lost their acknowledgement.
+            await self.acknowledge([item.id for item in entries if item.staged_in == folder_id])
+            contents = await self._load([item for item in entries if item.staged_in != folder_id])
+            if files := {entry.file_name: data for entry, data in contents.items() if data}:
+                loaded = [entry for entry, data in contents.items() if data]
+                record = partial(outbox_store.lock_entries, entries=loaded)
+                await self._write_files(folder, files, record)
+        is_full = len(entries) == BATCH_MAX or any(entry.report_bytes for entry in entries)
+        return is_full and bool(contents)
 
     async def _claim(self, kinds: Sequence[Kind], limit: int, claim_ms: int) -> list[OutboxEntry]:
         run = self._database.write if claim_ms else self._database.read
