@@ -67,7 +67,7 @@ class Service:
     """The settings of the books service whose database this service uses."""
 
     def uses_path(self, path: Path) -> bool:
-        """Return whether `path` is, contains or lies in one of the service's own paths."""
+        """Return whether `path` overlaps one of the paths that the service uses."""
         return any(
             own.is_relative_to(path) or path.is_relative_to(own)
             for own in (*self.private, *self.writable, *self.readable, *self.credentials)
