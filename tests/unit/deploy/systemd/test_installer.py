@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tallystick.cli.systemd import commands
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
 from tallystick.deploy.systemd.installed_units import adopt_installed_unit
@@ -100,6 +101,30 @@ def test_reinstalled_node_keeps_its_unit_and_hidden_keys(
     upgraded = replace(service, unit=name or "tallystick-node", command=("/opt/new/tallystick",))
     adopted = adopt_installed_unit(upgraded, root, is_named=bool(name))
     assert adopted == replace(upgraded, unit="tallystick-bank-a", hidden=hidden)
+
+
+@pytest.mark.parametrize(
+    ("command", "builder", "config_module"),
+    [
+        ("install_books", "build_books_service", "runtime.books_config"),
+        ("install_hub", "build_gateway_service", "iso.config"),
+        ("install_fraud", "build_fraud_service", "fraud.config"),
+    ],
+)
+def test_service_install_keeps_the_banks_unit_and_hidden_keys(
+    root, service, monkeypatch, command, builder, config_module
+):
+    hidden, installed = (Path("/var/lib/bank/wallets"),), []
+    install_service(replace(service, hidden=hidden), root)
+    monkeypatch.setattr(f"tallystick.services.{config_module}.load_config", lambda _: None)
+    monkeypatch.setattr(
+        f"tallystick.deploy.systemd.service_requirements.{builder}",
+        lambda *_: replace(service, unit="tallystick-default"),
+    )
+    monkeypatch.setattr(commands, "Path", lambda _: root)
+    monkeypatch.setattr(commands, "install_units", lambda units, *_: installed.extend(units))
+    getattr(commands, command)(service.config, only_print=True)
+    assert installed == [replace(service, hidden=hidden)]
 
 
 def test_node_with_another_name_or_configuration_adopts_no_unit(
