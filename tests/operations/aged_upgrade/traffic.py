@@ -58,16 +58,16 @@ class Traffic:
                         self.settled_s[bank].setdefault(message.uetr, time.time())
 
     def wait_until_settled(self, orders: list[Order]) -> None:
-        def list_unsettled() -> list[Order]:
+        def list_unsettled_orders() -> list[Order]:
             self.read_statuses()
             settled = self.settled_s.values()
             return [order for order in orders if not any(order.uetr in by for by in settled)]
 
         def describe_first() -> str:
-            order = list_unsettled()[0]
+            order = list_unsettled_orders()[0]
             return f"{order} has {[hub.list_statuses(order) for hub in self.hubs.values()]}"
 
-        wait_until(lambda: not list_unsettled(), describe_first, 3 * TIMEOUT_S)
+        wait_until(lambda: not list_unsettled_orders(), describe_first, 3 * TIMEOUT_S)
 
     def pay_history(self, count: int) -> None:
         """Settle `count` payments as fast as possible, with up to two batches in flight."""

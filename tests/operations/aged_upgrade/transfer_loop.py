@@ -16,7 +16,7 @@ from tallystick import BlockingWallet, LocalSigner, WalletError
 INTERVAL_S = 1.0
 
 
-def pay_until_stopped(folder: Path, payee: str) -> None:
+def send_transfers(folder: Path, payee: str) -> None:
     stop = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: stop.set())
     key = folder / "wallets" / folder.name
@@ -35,4 +35,4 @@ def pay_until_stopped(folder: Path, payee: str) -> None:
 
 
 if __name__ == "__main__":
-    pay_until_stopped(Path(sys.argv[1]), sys.argv[2])
+    send_transfers(Path(sys.argv[1]), sys.argv[2])
