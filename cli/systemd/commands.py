@@ -16,7 +16,6 @@ from tallystick.cli.operator_support.options import (
     load_node_settings,
 )
 from tallystick.cli.operator_support.output import fail, print_result, print_text
-from tallystick.deploy.systemd.installed_units import adopt_installed_unit
 from tallystick.deploy.systemd.service_users import assign_users
 from tallystick.deploy.systemd.unit_files import Service
 
@@ -124,9 +123,8 @@ def install_web3(
     from tallystick.services.runtime.books_config import load_config
 
     require_root(only_print)
-    install_units(
-        [build_web3_service(load_config(config), config, name, host, port)], only_print, as_json
-    )
+    service = build_web3_service(load_config(config), config, name, host, port)
+    install_units([_adopt_unit(service, name)], only_print, as_json)
 
 
 def install_relay(
@@ -141,7 +139,8 @@ def install_relay(
     from tallystick.services.relay.config import load_config
 
     require_root(only_print)
-    install_units([build_relay_service(load_config(config), config, name)], only_print, as_json)
+    service = build_relay_service(load_config(config), config, name)
+    install_units([_adopt_unit(service, name)], only_print, as_json)
 
 
 def install_reserve(
@@ -193,7 +192,8 @@ def install_fraud(
 
 
 def _adopt_unit(service: Service, name: str) -> Service:
-    """`bank install` may have installed this service under a name that the operator never gave."""
+    from tallystick.deploy.bank.unit_adoption import adopt_installed_unit
+
     return adopt_installed_unit(service, Path("/"), is_named=bool(name))
 
 

@@ -3,9 +3,11 @@
 from pathlib import Path
 from typing import Final
 
+from tallystick.common.errors import OperationalError
 from tallystick.common.key_source import ExternalKey, KeySource, parse_key_source
 from tallystick.deploy.founding.party_folder import PartyFolder
 from tallystick.deploy.systemd.service_requirements import list_key_files
+from tallystick.deploy.systemd.unit_files import Service
 from tallystick.network.pkcs11_session import TokenUri
 
 WALLETS: Final = "wallets"
@@ -20,6 +22,16 @@ def list_root_key_files(folder: Path) -> list[Path]:
     paths = sorted((folder / WALLETS).glob("*.keystore.json"))
     paths += [path for key in _list_described_keys(folder) for path in list_key_files(key)]
     return [path.resolve() for path in paths if path.exists()]
+
+
+def check_excludes_root_keys(service: Service, folder: Path) -> None:
+    """Raise `OperationalError` if installing the service would give it a root key's file."""
+    for path in (folder / WALLETS, *list_root_key_files(folder)):
+        if service.uses_path(path):
+            raise OperationalError(
+                f"{service.config} gives its service access to {path}, which unlocks a root key; "
+                "move the root key away, and run `tallystick bank setup` to give the service its own"
+            )
 
 
 def is_in_root_token(key: ExternalKey, folder: Path) -> bool:

@@ -8,7 +8,11 @@ from stat import S_IROTH
 
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank.instances import DRAIN_DELAY_S, write_instance_settings
-from tallystick.deploy.bank.root_key_files import WALLETS, list_root_key_files
+from tallystick.deploy.bank.root_key_files import (
+    WALLETS,
+    check_excludes_root_keys,
+    list_root_key_files,
+)
 from tallystick.deploy.bank.runner import lock_run_folder
 from tallystick.deploy.bank.services import (
     BOOKS,
@@ -60,7 +64,7 @@ def build_units(
     units: dict[str, Service] = {}
     for service in services.values():
         unit = _build_unit(service, f"{name}-{service.name}")
-        _check_excludes_root_keys(unit, root_keys)
+        check_excludes_root_keys(unit, folder)
         after = [earlier.unit for earlier in units.values()]
         if uses_postgresql and service.name != NODE:
             after.append("postgresql")
@@ -106,12 +110,3 @@ def _build_unit(service: BankService, name: str) -> Service:
         unit = requirements.build_fraud_service(load_fraud(config), config, name)
         return replace(unit, notifies_ready=True)  # so that the gateway waits for it
     return requirements.build_gateway_service(load_gateway(config), config, name)
-
-
-def _check_excludes_root_keys(unit: Service, root_keys: tuple[Path, ...]) -> None:
-    for path in root_keys:
-        if unit.uses_path(path):
-            raise OperationalError(
-                f"{unit.config} gives its service access to {path}, which unlocks a root key; move "
-                "the root key away, and run `tallystick bank setup` to give the service its own"
-            )

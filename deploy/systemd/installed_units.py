@@ -3,7 +3,7 @@
 import re
 import shlex
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -21,8 +21,11 @@ class InstalledUnit:
     command: tuple[str, ...]
     """The command group and the command, such as `books run`."""
     config: Path
-    hidden: tuple[Path, ...] = ()
+    hidden: tuple[Path, ...]
     """The paths that the unit's sandbox hides."""
+    after: tuple[str, ...]
+    environment: str
+    notifies_ready: bool
 
 
 def list_installed_units(root: Path) -> list[InstalledUnit]:
@@ -30,36 +33,35 @@ def list_installed_units(root: Path) -> list[InstalledUnit]:
     units = []
     for path in sorted((root / UNITS_DIR).glob("tallystick*.service")):
         with suppress(FileNotFoundError, LookupError, ValueError):
-            settings = dict(re.findall(r"(?m)^(\w+)=(.*)", path.read_text("utf-8", "replace")))
-            words = shlex.split(settings["ExecStart"].replace("%%", "%").replace("$$", "$"))
-            config = Path(words[words.index("--config") + 1])
-            user = settings.get("User", "root")
-            hidden_words = shlex.split(settings.get("InaccessiblePaths", "").replace("%%", "%"))
-            hidden = tuple(Path(word.removeprefix("-")) for word in hidden_words)
-            units.append(InstalledUnit(path.stem, user, tuple(words[1:3]), config, hidden))
+            units.append(_read_unit(path))
     return units
 
 
+def _read_unit(path: Path) -> InstalledUnit:
+    text = path.read_text("utf-8", "replace")
+    settings = dict(re.findall(r"(?m)^(\w+)=(.*)", text))
+    environment = re.search(r"(?m)^User=.*\nEnvironment=(.*)", text)  # the rest is the template's
+    words = shlex.split(settings["ExecStart"].replace("%%", "%").replace("$$", "$"))
+    hidden_words = shlex.split(settings.get("InaccessiblePaths", "").replace("%%", "%"))
+    return InstalledUnit(
+        name=path.stem,
+        user=settings.get("User", "root"),
+        command=tuple(words[1:3]),
+        config=Path(words[words.index("--config") + 1]),
+        hidden=tuple(Path(word.removeprefix("-")) for word in hidden_words),
+        after=tuple(re.findall(r"(\S+)\.service\b", settings.get("After", ""))),
+        environment=environment[1] if environment else "",
+        notifies_ready=settings.get("Type") == "notify",
+    )
+
+
 def find_installed_unit(service: Service, root: Path) -> str | None:
-    """Return the name of an installed unit that runs the same command on the same configuration."""
-    return next((unit.name for unit in _list_matching_units(service, root)), None)
+    """Return the name of the service's installed unit, if it has one."""
+    return next((unit.name for unit in list_matching_units(service, root)), None)
 
 
-def adopt_installed_unit(service: Service, root: Path, *, is_named: bool) -> Service:
-    """Return the service as a replacement of its installed unit, if it has one.
-
-    It keeps that unit's name, because a second unit would leave the first on the previous release.
-    It also keeps hiding the bank's keys, which only `bank install` can list. If the operator has
-    named the service (`is_named`), it replaces only the unit with that name.
-    """
-    for unit in _list_matching_units(service, root):
-        if not is_named or unit.name == service.unit:
-            hidden = tuple(path for path in unit.hidden if not service.uses_path(path))
-            return replace(service, unit=unit.name, hidden=hidden)
-    return service
-
-
-def _list_matching_units(service: Service, root: Path) -> list[InstalledUnit]:
+def list_matching_units(service: Service, root: Path) -> list[InstalledUnit]:
+    """Return the installed units that run the same command on the same configuration."""
     return [
         unit
         for unit in list_installed_units(root)

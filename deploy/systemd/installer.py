@@ -8,14 +8,16 @@ import os
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import suppress
 from functools import partial
+from itertools import chain
 from pathlib import Path
+from stat import S_ISLNK
 from typing import Final
 
 from tallystick.common.atomic_files import write_output
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.systemd.installed_units import UNITS_DIR, list_installed_units
+from tallystick.deploy.systemd.path_handles import open_handles
 from tallystick.deploy.systemd.service_users import (
     BOOKS_SUFFIX,
     RESERVE_SUFFIX,
@@ -164,30 +166,26 @@ def _transfer_ownership(service: Service, account: Account) -> Iterator[str]:
     for path in service.writable:
         if not path.exists():
             path.mkdir(mode=0o700, parents=True)
-        changed_paths = [
-            entry for entry in (path, *walk_user_entries(path)) if _chown(entry, account)
-        ]
-        if changed_paths:
+        entries = open_handles(chain([path], walk_user_entries(path)))
+        if sum(_chown(handle, account) for _, handle in entries):
             yield f"{path}: now owned by {account.name}"
-    for path in service.private:
-        if not path.exists():
-            continue  # the configuration check reports it
-        if _chown(path, account):
+    for path, handle in open_handles(service.private):  # `doctor` reports a missing one
+        if _chown(handle, account):
             yield f"{path}: now owned by {account.name}"
-        if path.stat().st_mode & 0o077:
-            path.chmod(0o600)
+        if handle.stat().st_mode & 0o077:
+            handle.chmod(0o600)
             yield f"{path}: now readable only by {account.name}"
-    for folder in _find_private_parents(service):
-        if _chown(folder, account):
+    for folder, handle in open_handles(_find_private_parents(service)):
+        if _chown(handle, account):
             yield f"{folder}: now owned by {account.name}"
 
 
 def _restrict_files(service: Service) -> Iterator[str]:
-    for path in service.restricted:
-        with suppress(FileNotFoundError):
-            if not path.is_symlink() and (mode := path.lstat().st_mode) & 0o007:
-                path.chmod(mode & 0o770, follow_symlinks=False)
-                yield f"{path}: no longer readable by other users"
+    for path, handle in open_handles(service.restricted):
+        mode = handle.stat().st_mode
+        if mode & 0o007 and not S_ISLNK(mode):
+            handle.chmod(mode & 0o770)
+            yield f"{path}: no longer readable by other users"
 
 
 def _transfer_credentials(service: Service, account: Account, root: Path) -> Iterator[str]:
@@ -196,8 +194,8 @@ def _transfer_credentials(service: Service, account: Account, root: Path) -> Ite
     """
     prefix = account.name.removesuffix(BOOKS_SUFFIX)
     other = find_user(prefix + BOOKS_SUFFIX if prefix == account.name else prefix, root)
-    for path in filter(is_owner_only, service.credentials):
-        if (other is None or path.stat().st_uid != other.uid) and _chown(path, account):
+    for path, handle in open_handles(filter(is_owner_only, service.credentials)):
+        if (other is None or handle.stat().st_uid != other.uid) and _chown(handle, account):
             yield f"{path}: now owned by {account.name}"
 
 
@@ -206,12 +204,12 @@ def _share_readable(service: Service, account: Account, former: Account) -> Iter
     can read. Yield a description of each change.
     """
     groups = {0, former.gid} - {account.gid}
-    for top in filter(Path.exists, service.readable):
-        for path in (top, *(walk_user_entries(top) if top.is_dir() else ())):
-            stats = path.lstat()
+    for top in service.readable:
+        for path, handle in open_handles(chain([top], walk_user_entries(top))):
+            stats = handle.stat()
             if stats.st_gid in groups and not stats.st_mode & 0o004:  # never a symlink
-                os.chown(path, -1, account.gid, follow_symlinks=False)
-                path.chmod(stats.st_mode & 0o700 | (0o050 if path.is_dir() else 0o040))
+                os.chown(handle, -1, account.gid)
+                handle.chmod(stats.st_mode & 0o700 | (0o050 if handle.is_dir() else 0o040))
                 yield f"{path}: now readable by {account.name}"
 
 
@@ -228,8 +226,8 @@ def _check_no_foreign_files(service: Service, account: Account, former: Account)
     service_paths = {*service.private, *service.writable}
     used_paths = {*service_paths, *service.credentials}
     for folder in _find_private_parents(service):
-        for path in list_user_entries(folder):
-            stats = path.lstat()
+        for path, handle in open_handles(list_user_entries(folder)):
+            stats = handle.stat()
             is_foreign = path not in used_paths and stats.st_uid not in (account.uid, former.uid)
             is_world_readable = bool(stats.st_mode & 0o004)
             if is_foreign and not is_world_readable:
@@ -243,15 +241,10 @@ def _check_no_foreign_files(service: Service, account: Account, former: Account)
                 )
 
 
-def _chown(path: Path, account: Account) -> bool:
-    """Make the user the owner of `path` without following symlinks, and return whether the owner
-    changed. A running service may have removed the file since it was listed.
-    """
-    try:
-        stats = path.lstat()
-        if (stats.st_uid, stats.st_gid) == (account.uid, account.gid):
-            return False
-        os.chown(path, account.uid, account.gid, follow_symlinks=False)
-    except FileNotFoundError:
+def _chown(handle: Path, account: Account) -> bool:
+    """Make the user the owner of a file from `open_handles`, and return whether that changed it."""
+    stats = handle.stat()
+    if (stats.st_uid, stats.st_gid) == (account.uid, account.gid):
         return False
+    os.chown(handle, account.uid, account.gid)
     return True

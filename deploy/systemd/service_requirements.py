@@ -286,7 +286,7 @@ def build_gateway_service(settings: IsoConfig, config: Path, name: str) -> Servi
     writable_dirs = (
         resolve_symlinks_safely(settings.folder),
         *_list_books_writable_dirs(books_settings, books_config),
-        *(() if books_settings.issuers is None else (config.parent / KEY_CACHE_FOLDER,)),
+        *_list_key_cache_dirs(books_settings, config),
     )
     return Service(
         unit=unit_name(name or config.parent.name),
@@ -414,7 +414,7 @@ def _list_books_writable_dirs(settings: BooksConfig, config: Path) -> tuple[Path
     """Return the directories that the books service writes: its SQLite directories and its cache of
     identity provider keys, which is used during provider outages.
     """
-    key_cache_dirs = () if settings.issuers is None else (config.parent / KEY_CACHE_FOLDER,)
+    key_cache_dirs = _list_key_cache_dirs(settings, config)
     database_dirs = (
         _get_sqlite_dirs(settings.database, config),
         _get_sqlite_dirs(key_database_url(settings), config),
@@ -423,6 +423,12 @@ def _list_books_writable_dirs(settings: BooksConfig, config: Path) -> tuple[Path
     return folders + tuple(
         cache_dir for cache_dir in key_cache_dirs if cache_dir.parent not in folders
     )
+
+
+def _list_key_cache_dirs(settings: BooksConfig, config: Path) -> tuple[Path, ...]:
+    if settings.issuers is None:
+        return ()
+    return (resolve_symlinks_safely(config.parent / KEY_CACHE_FOLDER),)
 
 
 def _list_client_secret_files(settings: BooksConfig) -> tuple[Path, ...]:

@@ -49,11 +49,11 @@ def assign_users(
     Raises:
         OperationalError: A service would take a file from another bank's user.
     """
-    bank = _find_bank(services[0].books_config or services[0].config)
+    bank = find_bank(services[0].books_config or services[0].config)
     if bank is None:
         return list(services), []
     units = [unit for unit in list_installed_units(root) if _USER_NAME.fullmatch(unit.user)]
-    others = [unit for unit in units if _find_bank(unit.config) not in (bank, None)]
+    others = [unit for unit in units if find_bank(unit.config) not in (bank, None)]
     own, taken = _list_prefixes(units, bank), _list_prefixes(others)
     if own - taken or (own and not separate):
         prefix = max(own - taken or own)
@@ -72,15 +72,14 @@ def assign_users(
     return assigned, [warning] if prefix in taken else []
 
 
-def _find_bank(config: Path) -> Path | None:
+def find_bank(config: Path) -> Path | None:
+    """Return the folder of the bank that a service's configuration belongs to, if any."""
     folder = config.parent.parent
     return folder if os.path.lexists(folder / "bank.toml") else None
 
 
 def _list_prefixes(units: Sequence[InstalledUnit], bank: Path | None = None) -> set[str]:
-    return {
-        unit.user.partition("-")[0] for unit in units if bank in (None, _find_bank(unit.config))
-    }
+    return {unit.user.partition("-")[0] for unit in units if bank in (None, find_bank(unit.config))}
 
 
 def _check_takes_no_file(

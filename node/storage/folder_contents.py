@@ -5,6 +5,7 @@ appliances and desktop systems add entries of their own. Commands that require a
 accept these entries and never change them.
 """
 
+import os
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -25,12 +26,15 @@ def list_user_entries(folder: Path) -> list[Path]:
 
 
 def walk_user_entries(folder: Path) -> Iterator[Path]:
-    """Yield all readable entries below `folder`, except its system entries and their contents."""
+    """Yield all readable entries below `folder`, except its system entries and their contents.
+    Subfolders may disappear meanwhile.
+    """
     for path in folder.glob("*"):
         if not _SYSTEM_ENTRY.fullmatch(path.name):
             yield path
             if not path.is_symlink():
-                yield from path.rglob("*")
+                for parent, folders, files in os.walk(path):
+                    yield from (Path(parent, name) for name in (*folders, *files))
 
 
 def is_folder_unused(folder: Path) -> bool:

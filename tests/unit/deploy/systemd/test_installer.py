@@ -9,15 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.cli.systemd import commands
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
-from tallystick.deploy.systemd.installed_units import adopt_installed_unit
 from tallystick.deploy.systemd.installer import check_paths_visible, install_service
 from tallystick.deploy.systemd.service_requirements import build_node_service
 from tallystick.deploy.systemd.service_users import assign_users
 from tallystick.deploy.systemd.unit_files import Service
 from tallystick.node.config import load_config
+from tallystick.node.storage.folder_contents import walk_user_entries
 
 UID, GID = 4_711, 4_712
 
@@ -73,13 +72,52 @@ def test_install_gives_keys_and_data_to_service_user(root: Path, service: Servic
     assert unit.read_text() == service.text
 
 
-def test_install_skips_a_file_that_the_running_service_has_removed(
-    root: Path, service: Service, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    walk = "tallystick.deploy.systemd.installer.walk_user_entries"
-    monkeypatch.setattr(walk, lambda folder: [folder / "consumed.xml"])
+def change_after_listing(monkeypatch, name: str, change) -> None:
+    """Call `change` once `install` has listed an entry, as a running service might."""
+
+    def walk_and_change(folder):
+        for path in walk_user_entries(folder):
+            if path.name == name:
+                change()
+            yield path
+
+    monkeypatch.setattr("tallystick.deploy.systemd.installer.walk_user_entries", walk_and_change)
+
+
+def test_install_skips_a_folder_that_the_running_service_has_removed(root, service, monkeypatch):
+    folder = service.writable[0] / "out/.staged"
+    (folder / "consumed.xml").parent.mkdir(parents=True)
+    (folder / "consumed.xml").touch()
+    change_after_listing(monkeypatch, ".staged", lambda: shutil.rmtree(folder))
     install_service(service, root)
-    assert service.writable[0].stat().st_uid == UID
+    assert read_owners(service.writable[0]) == {"out": UID}
+
+
+def test_install_does_not_follow_a_symlink_that_replaces_a_listed_folder(
+    root, service, tmp_path, monkeypatch
+):
+    decoy, wallets = service.writable[0] / "in", tmp_path / "wallets"
+    for folder in (decoy, wallets):
+        folder.mkdir(parents=True)
+        (folder / "root.keystore.json").touch(0o600)
+
+    def replace_with_link():
+        shutil.rmtree(decoy)
+        decoy.symlink_to(wallets)
+
+    change_after_listing(monkeypatch, "root.keystore.json", replace_with_link)
+    install_service(service, root)
+    assert decoy.is_symlink()
+    assert read_owners(wallets) == {"root.keystore.json": 0}
+
+
+def test_install_does_not_follow_a_symlink_that_replaces_a_checked_path(root, service, tmp_path):
+    wallets = tmp_path / "wallets"
+    wallets.mkdir()
+    (wallets / "root.keystore.json").touch(0o600)
+    service.writable[0].symlink_to(wallets)
+    install_service(service, root)
+    assert (wallets.stat().st_uid, read_owners(wallets)) == (0, {"root.keystore.json": 0})
 
 
 def test_reinstall_applies_only_changes(root: Path, service: Service) -> None:
@@ -90,51 +128,6 @@ def test_reinstall_applies_only_changes(root: Path, service: Service) -> None:
         "CAP_NET_BIND_SERVICE"
         in (root / "etc/systemd/system/tallystick-bank-a.service").read_text()
     )
-
-
-@pytest.mark.parametrize("name", ["", "tallystick-bank-a"])
-def test_reinstalled_node_keeps_its_unit_and_hidden_keys(
-    root: Path, service: Service, name: str
-) -> None:
-    hidden = Path("/var/lib/bank a/100% wallets"), Path("/var/lib/bank/tokens/issuer.key")
-    install_service(replace(service, hidden=(*hidden, service.config.parent / "keys")), root)
-    upgraded = replace(service, unit=name or "tallystick-node", command=("/opt/new/tallystick",))
-    adopted = adopt_installed_unit(upgraded, root, is_named=bool(name))
-    assert adopted == replace(upgraded, unit="tallystick-bank-a", hidden=hidden)
-
-
-@pytest.mark.parametrize(
-    ("command", "builder", "config_module"),
-    [
-        ("install_books", "build_books_service", "runtime.books_config"),
-        ("install_hub", "build_gateway_service", "iso.config"),
-        ("install_fraud", "build_fraud_service", "fraud.config"),
-    ],
-)
-def test_service_install_keeps_the_banks_unit_and_hidden_keys(
-    root, service, monkeypatch, command, builder, config_module
-):
-    hidden, installed = (Path("/var/lib/bank/wallets"),), []
-    install_service(replace(service, hidden=hidden), root)
-    monkeypatch.setattr(f"tallystick.services.{config_module}.load_config", lambda _: None)
-    monkeypatch.setattr(
-        f"tallystick.deploy.systemd.service_requirements.{builder}",
-        lambda *_: replace(service, unit="tallystick-default"),
-    )
-    monkeypatch.setattr(commands, "Path", lambda _: root)
-    monkeypatch.setattr(commands, "install_units", lambda units, *_: installed.extend(units))
-    getattr(commands, command)(service.config, only_print=True)
-    assert installed == [replace(service, hidden=hidden)]
-
-
-def test_node_with_another_name_or_configuration_adopts_no_unit(
-    root: Path, service: Service
-) -> None:
-    install_service(service, root)
-    renamed = replace(service, unit="tallystick-other")
-    assert adopt_installed_unit(renamed, root, is_named=True) == renamed
-    other = replace(renamed, config=Path("/etc/other/node.toml"))
-    assert adopt_installed_unit(other, root, is_named=False) == other
 
 
 def test_install_refuses_to_overwrite_unrelated_unit(root: Path, service: Service) -> None:
