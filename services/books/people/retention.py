@@ -163,7 +163,9 @@ class RetentionRun:
     def _mark_person_unused(self, connection: Connection, person: PersonId) -> None:
         lock_jobs(connection)
         if _read_unused_since_ms(connection, person) is None:
-            connection.execute(insert(UNUSED), {"person": person, "since_ms": self.now_ms})
+            snapshot = self.books.open_snapshot(connection)
+            since_ms = erasure.limit_to_ledger_time(snapshot, self.now_ms)
+            connection.execute(insert(UNUSED), {"person": person, "since_ms": since_ms})
 
     def _delete_expired_person(self, connection: Connection, assessment: Assessment) -> str | None:
         """Return the reason to keep a person if a payment, case or hold has arrived meanwhile."""

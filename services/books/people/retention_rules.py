@@ -34,8 +34,10 @@ IDS_MAX: Final = 500
 RECORDS_MAX: Final = 5_000
 """Maximum number of a person's messages. They are deleted in one transaction."""
 
-MessageCheck = Callable[[ReadSnapshot, Vault, Sequence[PersonId]], bool]
-"""Returns whether the gateway still needs a message about these people."""
+MessageCheck = Callable[[ReadSnapshot, Vault | None, Sequence[PersonId]], bool]
+"""Returns whether the gateway still needs a message about these people. Without a vault, it
+decrypts nothing, and checks only what can change.
+"""
 
 
 class Obstacle(StrEnum):
@@ -147,6 +149,8 @@ class RetentionRules:
         rules = replace(self, kinds=[kind for kind in self.kinds if not kind.is_per_payment])
         if obstacle := rules._find_own_obstacle(subject) or self._find_shared_hold(subject):
             return obstacle
+        if self.has_needed_messages(self.snapshot, None, subject.ids):
+            return Obstacle.MESSAGE
         if find_active_ids(connection, assessment.customers, self.cutoff_ms):
             return Obstacle.SHARED
         return Obstacle.SHARED if self._is_any_under_review(assessment.parties) else None

@@ -21,16 +21,21 @@ CLAIMS_LEVEL: Final = 8
 """Every gateway that runs at this protocol level records its `TxId`s on the ledger."""
 
 
-def has_needed_messages(snapshot: ReadSnapshot, vault: Vault, ids: Sequence[PersonId]) -> bool:
+def has_needed_messages(
+    snapshot: ReadSnapshot, vault: Vault | None, ids: Sequence[PersonId]
+) -> bool:
     """Return whether a message about these people is unfinished or undelivered, or is the only
     evidence that its `TxId` has been paid.
+
+    The last condition needs the `vault` to decrypt the messages, but never changes. Pass None to
+    repeat only the others.
     """
     checks = _iter_own_checks(snapshot, vault, ids), _iter_interbank_checks(snapshot, vault, ids)
     return _is_in_outbox(snapshot.connection, ids) or any(map(any, checks))
 
 
 def _iter_own_checks(
-    snapshot: ReadSnapshot, vault: Vault, ids: Sequence[PersonId]
+    snapshot: ReadSnapshot, vault: Vault | None, ids: Sequence[PersonId]
 ) -> Iterator[bool]:
     connection = snapshot.connection
     is_open = (MESSAGES.c.state != int(State.ENDED)) | MESSAGES.c.due_ms.is_not(None)
@@ -38,21 +43,26 @@ def _iter_own_checks(
         yield bool(find_present(connection, MESSAGES.c.key, keys, is_open))
         rows = message_store.find_messages(connection, keys).values()
         yield _is_in_outbox(connection, (get_row_number(row.number).to_bytes(8) for row in rows))
+        if vault is None:
+            continue
         messages = decrypt_messages(vault, ((row.people, row.sealed) for row in rows))
         for row, message in zip(rows, messages, strict=True):
             yield message is not None and _may_lack_claim(snapshot, message, row.came_ms)
 
 
 def _iter_interbank_checks(
-    snapshot: ReadSnapshot, vault: Vault, ids: Sequence[PersonId]
+    snapshot: ReadSnapshot, vault: Vault | None, ids: Sequence[PersonId]
 ) -> Iterator[bool]:
     connection = snapshot.connection
     for raw_keys in batched(find_linked_records(connection, interbank_store.KIND, ids)):
         yield _is_in_outbox(connection, raw_keys)
         keys = list(map(interbank_store.decode_key, raw_keys))
         rows = list(interbank_store.fetch_rows(connection, keys).values())
-        for row, payment in zip(rows, interbank_store.decrypt_payments(vault, rows), strict=True):
+        for row in rows:
             yield row.until_ms is not None or row.state is not interbank_store.State.ENDED
+        if vault is None:
+            continue
+        for row, payment in zip(rows, interbank_store.decrypt_payments(vault, rows), strict=True):
             if payment is not None:
                 yield _may_lack_claim(snapshot, payment[1], row.acknowledgement.taken_ms)
 

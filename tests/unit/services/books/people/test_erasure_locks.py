@@ -12,6 +12,7 @@ from tallystick.services.books.people.retention import RetentionRun
 from tallystick.services.books.people.retention_rules import Obstacle
 from tallystick.services.compliance.screening import hits
 from tallystick.services.iso.store import stored_messages
+from tallystick.services.iso.store.outbox_store import OutboxEntry, add_entries
 from tallystick.services.personal_data.identifiers import iban_identifier
 from tallystick.services.personal_data.vault import Vault
 from tests.books.hub_customers import BAKER, ERIKA, MAX
@@ -87,8 +88,17 @@ async def pay_again(bank) -> None:
     await pay(bank, ERIKA)
 
 
+async def answer_resend(bank) -> None:
+    await bank.database.write(add_entries, [OutboxEntry("out", "response", (1).to_bytes(8))], 1)
+
+
 @pytest.mark.parametrize(
-    ("protect", "obstacle"), [(add_counterparty_hit, Obstacle.SHARED), (pay_again, Obstacle.ACTIVE)]
+    ("protect", "obstacle"),
+    [
+        (add_counterparty_hit, Obstacle.SHARED),
+        (pay_again, Obstacle.ACTIVE),
+        (answer_resend, Obstacle.MESSAGE),
+    ],
 )
 async def test_change_after_the_assessment_keeps_the_person(bank, monkeypatch, protect, obstacle):
     erase = RetentionRun._erase

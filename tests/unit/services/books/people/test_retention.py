@@ -160,6 +160,16 @@ async def test_wrong_clock_restore_size_and_late_hold_each_prevent_erasure(bank,
     assert list_known(bank) == [ERIKA, BAKER]
 
 
+async def test_wrong_clock_does_not_postpone_the_erasure_of_an_unused_key(bank):
+    bank.vault.get_or_create_person(iban_identifier(MAX[1]))
+    early_run = build_run(bank)
+    early_run.now_ms += YEAR_MS
+    assert Obstacle.NO_RECORDS in (await early_run.run()).kept
+    await advance(bank, GRACE_MS)
+    await build_run(bank).run()
+    assert list_known(bank) == [ERIKA, BAKER]
+
+
 async def test_wrong_clock_does_not_end_the_pause_after_a_restore(bank):
     await advance(bank)
     await execute(bank, insert(RESTORES).values(restored_ms=bank.ledger.now_ms))
