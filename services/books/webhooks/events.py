@@ -19,6 +19,7 @@ from tallystick.services.books.webhooks.worker import Event
 from tallystick.services.database.cursor import INDEX_MAX, LedgerPosition, decode_position
 from tallystick.services.database.queries.limit_findings import omit_screening
 from tallystick.services.database.queries.pending_events import PendingEvent
+from tallystick.services.database.queries.protocol_upgrades import find_upgrade_position
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.store.approval_events import read_last_event_number
 from tallystick.services.database.store.approvals import (
@@ -31,6 +32,8 @@ from tallystick.services.database.view_models import Line, Page
 from tallystick.wallet.core.tx_builder import Terms
 
 PAYMENT_EVENT_TYPE: Final = "payment"
+SHARED_IDS_LEVEL: Final = 10
+"""Release 0.5.0 may have delivered any earlier event, and a retry must keep the id that it gave."""
 
 
 def event_time_fields(time_ms: int) -> dict[str, object]:
@@ -74,8 +77,8 @@ def _read_events_after(
     page = _read_page(snapshot, webhook, webhook.position, limit)
     if page.next is None:  # this replica may be behind the webhook's position
         indexed_position = LedgerPosition(snapshot.as_of.height, INDEX_MAX).position
-        return _build_events(page.lines), max(webhook.position, indexed_position)
-    return _build_events(page.lines), page.next.position
+        return _build_events(snapshot, page.lines), max(webhook.position, indexed_position)
+    return _build_events(snapshot, page.lines), page.next.position
 
 
 def _read_event_at(
@@ -86,7 +89,7 @@ def _read_event_at(
             snapshot, webhook, APPROVAL_EVENTS.c.number == position, 1
         )
     else:
-        events = _build_events(_read_page(snapshot, webhook, position - 1, 4).lines)
+        events = _build_events(snapshot, _read_page(snapshot, webhook, position - 1, 4).lines)
     return next(
         (event for event in events if (event.position, event.side) == (position, side)), None
     )
@@ -99,27 +102,31 @@ def _read_page(
     return read_subscribed_events(snapshot, subscription, decode_position(position), limit)
 
 
-def _build_events(sources: Sequence[Line | PendingEvent]) -> list[Event]:
+def _build_events(snapshot: ReadSnapshot, sources: Sequence[Line | PendingEvent]) -> list[Event]:
     """Convert history entries, and events of authorizations and deals, to webhook events.
 
-    The entries that a subscriber sees at one position are numbered from 0. The other events follow
-    them, and keep their own numbers.
+    An event has its cursor's number, and so the same id for every webhook. Before
+    `SHARED_IDS_LEVEL`, each webhook numbers the entries that it sees at a position from 0.
     """
+    shared_ids_position = find_upgrade_position(
+        snapshot.connection, snapshot.tables, lambda level: level.number >= SHARED_IDS_LEVEL
+    )
     events: list[Event] = []
     for source in sources:
         position = source.cursor.place.position
+        side = source.cursor.number
         event_type: str
         if isinstance(source, PendingEvent):
             event_type = source.type
             data = source.document
-            side = source.cursor.number
         else:
             event_type = PAYMENT_EVENT_TYPE
             entry = serialize_history_entry(source)
             findings = omit_screening(entry.findings)
             data = msgspec.to_builtins(msgspec.structs.replace(entry, findings=findings))
-            shares_position = bool(events) and events[-1].position == position
-            side = events[-1].side + 1 if shares_position else 0
+            if shared_ids_position is None or position < shared_ids_position:
+                shares_position = bool(events) and events[-1].position == position
+                side = events[-1].side + 1 if shares_position else 0
         document = {"type": event_type, **event_time_fields(source.time_ms), "data": data}
         events.append(Event(position, side, json.dumps(document, ensure_ascii=False).encode()))
     return events

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final
 
+from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.database.queries.rejection_advice import Advice, get_rejection_advice
 from tallystick.services.database.view_models import IndexedPayment, Line
@@ -17,6 +18,9 @@ _MARKER_ADVICE: Final = Advice(
     "Bookkeeping entry",
     "This is a marker, not a payment. It moved no money and needs no action. The ISO 20022 gateway "
     "creates markers, and so does cancelling a payment request.",
+)
+_REFUND_WARNING: Final = (
+    "Retry it only as a refund, because a plain payment does not reduce the refundable amount."
 )
 _UNDISCLOSED_CODE: Final = "MS03"
 _UNDISCLOSED_ADVICE: Final = Advice(
@@ -68,4 +72,7 @@ def advice_for_entry(entry: Line | IndexedPayment) -> Advice:
         return Advice(entry.decline.title, entry.decline.advice)
     if entry.reason is RejectReason.NOT_PERMITTED and entry.asset is not None:
         return DAY_CLOSED_ADVICE
-    return get_rejection_advice(entry.reason, entry.status)
+    advice = get_rejection_advice(entry.reason, entry.status)
+    if entry.refunds is not None and entry.status in {Status.REJECTED, Status.EXPIRED}:
+        return Advice(advice.title, f"{advice.do} {_REFUND_WARNING}")
+    return advice
