@@ -126,7 +126,8 @@ async def pay_request(
         if id_ is not None and not payment_request.several:
             raise bad_field_error(
                 "this payment request can be paid only once, so the wallet derives the "
-                "payment id from it; do not pass an id"
+                "payment id from it; do not pass an id. To retry after a rejection, pass "
+                "`again=True` or `--again`"
             )
     random_id = token_hex(32) if payment_request.several and id_ is None else None
     idempotency_key = parse_or_generate_id(random_id or id_) if payment_request.several else b""

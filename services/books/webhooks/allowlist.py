@@ -59,7 +59,7 @@ def validate_webhook_url(url: str, allowlist: Sequence[str]) -> Target:
     if host not in allowed_hosts and host_port not in allowed_hosts:
         raise bad_field_error(
             f"webhooks to {host_port} are not allowed; ask the operator to add it to "
-            "`webhooks` in books.toml"
+            "`webhooks` in bank.toml, or without that file in books.toml"
         )
     return Target(host, port)
 
