@@ -14,6 +14,7 @@ from tallystick.services.database.queries.bank_accounts import (
     get_role_holders,
     get_settlement_accounts,
     list_blocked_funds_accounts,
+    list_past_pooled_accounts,
     list_pooled_accounts,
 )
 from tallystick.services.database.read_snapshot import ReadSnapshot
@@ -48,6 +49,8 @@ def attach_payee_names(
     names = find_payee_names(snapshot.connection, vault, bank, accounts)
     if not names:
         return parties
+    for account in list_past_pooled_accounts(snapshot, bank):  # its entries are of hub customers
+        names.pop(account, None)
     return {
         number: replace(party, name=names.get(party.account, ""))
         for number, party in parties.items()

@@ -42,7 +42,9 @@ from tallystick.services.compliance.cases.freezes import (
 )
 from tallystick.services.compliance.screening.freeze_scope import find_affected_freezes
 from tallystick.services.compliance.screening.hits import FROZEN_CUSTOMER, list_uncleared_hits
+from tallystick.services.database.queries.payee_names import attach_payee_names, with_payee_names
 from tallystick.services.database.tables.interbank import PASSED
+from tallystick.services.database.view_models import Party
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
 from tallystick.services.iso.interbank.envelope import Notice
 from tallystick.services.iso.messages.customer_limits import CustomerLimit
@@ -599,6 +601,21 @@ def test_accounts_per_customer_and_holders_per_account_are_limited(staff):
         staff.import_rows(first)
         staff.import_rows(*rows[1:], additional=True, check=True)
         assert "more than" in staff.try_import(*rows, additional=True).wrong[0].sentence
+
+
+def test_banks_own_account_is_not_named_after_its_customers(staff, bank):
+    pooled, single = bank.settlement.account, bank.checking.account
+    staff.import_rows(
+        {"name": "Una", "account": single.hex()},
+        *({"name": "Vic", "iban": iban, "account": pooled.hex()} for iban in new_ibans(2)),
+    )
+
+    def read_names(snapshot):
+        parties = {account: Party(account, ALDER, "") for account in (pooled, single)}
+        named = attach_payee_names(with_payee_names(snapshot), bank.officer.viewer, parties)
+        return [party.name for party in named.values()]
+
+    assert staff.run(bank.books.run_query(read_names)) == ["", "Una"]
 
 
 def test_pooled_account_is_named_from_a_sample_of_its_entries(staff, bank, monkeypatch):
