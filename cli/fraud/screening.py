@@ -16,7 +16,9 @@ from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError, format_error
+from tallystick.deploy.bank.layout import BankFolder
 from tallystick.deploy.compliance.fraud_folder import DEFAULT_CONFIG
+from tallystick.deploy.systemd.service_users import find_bank
 from tallystick.services.compliance.cases.blocked_amount_queries import (
     BlockedAmount,
     list_blocked_amounts,
@@ -41,6 +43,8 @@ T = TypeVar("T")
 EXIT_HIT = 3
 """Exit code of `check` for a name that matches. Errors exit with 1, and usage errors with 2."""
 
+_BANK_FOLDER_CONFIG = BankFolder(Path()).fraud_config
+
 _IMPORTED = (
     "The list is imported, and new payments are screened against it. It is in force once pending "
     "payments have been checked too; see `tallystick fraud screening status`."
@@ -53,7 +57,12 @@ _FREEZE_PENDING = (
 
 screening_app = command_group("Import sanctions lists, and check names against them.")
 
-Bank = Annotated[str, typer.Option(help="Your bank's name or number on the network.")]
+Bank = Annotated[
+    str,
+    typer.Option(
+        help="Your bank's name or number on the network. Not needed in a folder with bank.toml."
+    ),
+]
 Threshold = Annotated[
     int | None,
     typer.Option(min=50, max=100, help="Lowest score of a hit. The default is the configured one."),
@@ -78,7 +87,7 @@ def import_(
         ),
     ],
     path: Annotated[Path, typer.Argument(help="The list's file, or the folder of OFAC's files.")],
-    bank: Bank,
+    bank: Bank = "",
     name: Annotated[
         str, typer.Option(help="The list to create or replace. Required for opensanctions.")
     ] = "",
@@ -117,7 +126,7 @@ def import_(
 
 @screening_app.command("embargo")
 def embargo(
-    bank: Bank,
+    bank: Bank = "",
     countries: Annotated[
         list[str] | None,
         typer.Argument(help="All embargoed countries, as ISO 3166 codes such as KP."),
@@ -139,7 +148,7 @@ def embargo(
 @screening_app.command("remove")
 def remove(
     name: Annotated[str, typer.Argument(help="The list's name, as shown by `status`.")],
-    bank: Bank,
+    bank: Bank = "",
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
 ) -> None:
@@ -151,8 +160,8 @@ def remove(
 @screening_app.command("freeze")
 def freeze(
     customer: Annotated[str, typer.Argument(help="The IBAN, or the account as BIC/NUMBER.")],
-    bank: Bank,
     reason: Annotated[str, typer.Option(help="Why the customer is frozen, for the case.")],
+    bank: Bank = "",
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
 ) -> None:
@@ -170,7 +179,7 @@ def freeze(
 
 @screening_app.command("status")
 def status(
-    bank: Bank,
+    bank: Bank = "",
     history: Annotated[bool, typer.Option("--history", help="Show earlier versions too.")] = False,
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
@@ -228,7 +237,7 @@ def _describe_activation(is_checked: bool, gaps: list[str]) -> str:
 @screening_app.command("check")
 def check(
     name: Annotated[list[str], typer.Argument(help="A name, or an identifier such as a BIC.")],
-    bank: Bank,
+    bank: Bank = "",
     threshold: Threshold = None,
     *,
     party_type: Annotated[str, typer.Option("--type", help="person or organization.")] = "",
@@ -281,13 +290,13 @@ def check(
 
 @screening_app.command("set")
 def set_(
-    bank: Bank,
     dual_clearing: Annotated[
         bool,
         typer.Option(
             "--dual-clearing/--no-dual-clearing", help="Whether two officers must clear a hit."
         ),
     ],
+    bank: Bank = "",
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
 ) -> None:
@@ -304,7 +313,7 @@ def set_(
 
 
 @screening_app.command("reopen")
-def reopen(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
+def reopen(bank: Bank = "", config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """Reopen all cleared hits after you have restored the database with other tools.
 
     No payment of any bank in this database is clear until its lists are imported again.
@@ -318,7 +327,7 @@ def reopen(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False) -
 
 
 @screening_app.command("payments")
-def payments(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
+def payments(bank: Bank = "", config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """List the funds blocked by sanctions hits, with the commands to release or seize them."""
 
     async def read_blocked_amounts(
@@ -377,6 +386,10 @@ def _run_for_bank(
     """Run `operation` with the books database and the bank's number, or exit with its error."""
     from tallystick.services.fraud.screening.bank_session import run_for_bank
 
+    if config == DEFAULT_CONFIG and not config.exists() and _BANK_FOLDER_CONFIG.exists():
+        config = _BANK_FOLDER_CONFIG
+    if not bank and find_bank(config.resolve()) is None:  # the service may screen for several
+        raise typer.BadParameter("required outside a bank's folder", param_hint="'--bank'")
     try:
         return run_for_bank(load_config(config), bank, operation)
     except (OSError, OperationalError) as error:

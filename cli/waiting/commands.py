@@ -295,7 +295,7 @@ def _show_held_payment(held_payment: WaitingPayment, terms: Terms) -> None:
             "payee": None if payment is None else payment.payee.hex(),
             "reference": held_payment.reference or None,
             "since": format_timestamp(held_payment.since_ms),
-            "until": f"{deadline}, then the reserved funds are returned",
+            "until": f"{deadline}, then it expires unpaid",
             "agreed": ", ".join(account.hex() for account in held_payment.let_go_by) or None,
             "usually": None if baseline is None else _format_usual_activity(baseline),
             "sent since": "; ".join(map(_format_activity, activities or ())) or None,

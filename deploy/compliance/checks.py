@@ -14,7 +14,6 @@ from sqlalchemy import func, select
 
 from tallystick.common.address import HostPort, to_local_host
 from tallystick.common.clock import unix_ms
-from tallystick.common.errors import OperationalError
 from tallystick.deploy.compliance.fraud_folder import format_config_option, read_opened_accounts
 from tallystick.deploy.doctor.findings import (
     Finding,
@@ -29,7 +28,6 @@ from tallystick.services.compliance.screening.hits import requires_dual_approval
 from tallystick.services.compliance.screening.lists import count_lost_freezes
 from tallystick.services.compliance.screening.stopped_payments import load_stopped_payments
 from tallystick.services.database.queries.active_limits import get_protocol_level
-from tallystick.services.database.queries.name_lookup import lookup_account_bank
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.tables.screening import STOPPED
 from tallystick.services.database.tables.user_data import APPROVALS
@@ -42,9 +40,9 @@ from tallystick.services.fraud.screening.administration import (
     BankStatus,
     read_bank_status,
     require_migrated_tables,
-    resolve_bank,
 )
 from tallystick.services.fraud.screening.bank_parties import count_unnamed_accounts
+from tallystick.services.fraud.screening.bank_session import find_named_or_own_bank
 from tallystick.services.fraud.screening.composition import open_screener
 from tallystick.services.fraud.screening.coverage import read_coverage
 from tallystick.services.fraud.shared_files import synchronize_directories
@@ -73,7 +71,7 @@ async def check_bank(path: Path, bank_text: str) -> list[Finding]:
     books = open_books_database(config)
     try:
         await books.database.read(require_migrated_tables)
-        bank = await books.run_query(_find_bank, config, bank_text)
+        bank = await find_named_or_own_bank(books, config, bank_text)
         name = (await books.load_banks()).name_of(bank)
         checks = _BankChecks(config, format_config_option(path), bank, name, books)
         return [
@@ -97,17 +95,6 @@ async def count_unnamed_customers(books: Books, config: FraudConfig, path: Path,
     own_accounts = set(map(bytes.fromhex, (config.account, *read_opened_accounts(path).values())))
     async with open_screener(config, books) as screener:
         return await books.run_query(count_unnamed_accounts, screener.vault, bank, own_accounts)
-
-
-def _find_bank(snapshot: ReadSnapshot, config: FraudConfig, bank_text: str) -> int:
-    if bank_text:
-        return resolve_bank(snapshot.banks, bank_text)
-    if (bank := lookup_account_bank(snapshot, bytes.fromhex(config.account))) is None:
-        raise OperationalError(
-            "the books service does not know the `account` in fraud.toml; check that the service "
-            "is running, or name your bank with --bank"
-        )
-    return bank
 
 
 class _BankChecks:

@@ -19,8 +19,8 @@ from tests.production.pages import connect_to_books
 
 
 def screen(bank, *arguments, exit_code=0) -> str:
-    options = "--config", str(bank.fraud_config), "--bank", bank.name, "--json"
-    return bank.run("fraud", "screening", *arguments, *options, exit_code=exit_code)
+    """Run a command in the bank's folder, where it needs neither `--config` nor `--bank`."""
+    return bank.run("fraud", "screening", *arguments, "--json", exit_code=exit_code)
 
 
 def edit_rows(bank, statement) -> None:

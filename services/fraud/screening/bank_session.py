@@ -3,7 +3,8 @@
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from tallystick.common.errors import require_present
+from tallystick.common.errors import OperationalError, require_present
+from tallystick.services.database.queries.name_lookup import lookup_account_bank
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.fraud.config import FraudConfig, query_books
 from tallystick.services.fraud.screening.administration import require_migrated_tables, resolve_bank
@@ -19,10 +20,23 @@ def run_for_bank(
     """Apply pending migrations, and run `operation` with the database and the bank's number."""
 
     async def migrate_and_run_operation(books: Books) -> T:
-        bank_id = resolve_bank(await books.load_banks(), bank)
+        bank_id = await find_named_or_own_bank(books, settings, bank)
         await books.database.read(require_migrated_tables)
         books_file = require_present(settings.books, "the database is open without books.toml")
         await apply_pending_migrations(books, load_books_config(books_file))
         return await operation(books, bank_id, settings)
 
     return query_books(settings, migrate_and_run_operation)
+
+
+async def find_named_or_own_bank(books: Books, settings: FraudConfig, name: str) -> int:
+    """Return the number of the named bank, or without a name that of the attester's bank."""
+    if name:
+        return resolve_bank(await books.load_banks(), name)
+    bank = await books.run_query(lookup_account_bank, bytes.fromhex(settings.account))
+    if bank is None:
+        raise OperationalError(
+            "the books service does not know the `account` in fraud.toml; check that the service "
+            "is running, or name your bank with --bank"
+        )
+    return bank
