@@ -180,6 +180,13 @@ def backup(
     keep: Annotated[
         int | None, typer.Option(min=1, metavar="N", help="Keep this bank's latest N backups.")
     ] = None,
+    with_store: Annotated[
+        bool,
+        typer.Option(
+            "--store/--no-store",
+            help="Whether to copy the books database. Omit it only if it has its own backups.",
+        ),
+    ] = True,
     as_json: Json = False,
 ) -> None:
     """Back up your bank's books database, gateway messages, ledger, keys and settings.
@@ -190,11 +197,12 @@ def backup(
     from tallystick.deploy.bank.backup import back_up_bank
     from tallystick.deploy.bank.services import find_bank_folder
 
-    result = back_up_bank(find_bank_folder(file), to, keys_to, keep)
+    result = back_up_bank(find_bank_folder(file), to, keys_to, keep, with_store=with_store)
     keys_folder = Path(result.keys, "folder")
     document = {"books": result.books, "ledger": result.ledger, "folder": str(keys_folder)}
     lines = [f"  {name:<8}{path}" for name, path in document.items() if path]
-    print_result(as_json, document, "The bank is backed up.", *lines)
+    exception = "" if with_store else ", except for its books database"
+    print_result(as_json, document, f"The bank is backed up{exception}.", *lines)
 
 
 def move_database(

@@ -23,19 +23,28 @@ def renew_certificate(
         typer.Option(help="Install this certificate, which your CA issued for one server's key."),
     ] = None,
     days: Annotated[int, typer.Option(min=2, max=36_500, help="Validity in days.")] = VALID_DAYS,
+    host: Annotated[
+        list[str] | None,
+        typer.Option(help="Add this name or address, such as a load balancer's. Can be repeated."),
+    ] = None,
     as_json: Json = False,
 ) -> None:
     """Renew the TLS certificates of your node, books service and gateway while they run.
 
     The keys stay the same, so no other party has to act.
     """
+    if host and certificate:
+        raise typer.BadParameter(
+            "only your CA can add a name to --certificate", param_hint="--host"
+        )
     with exit_on_error():
-        files = [str(path) for path in renew_certificates(folder, certificate, days)]
+        files = [str(path) for path in renew_certificates(folder, certificate, days, host or ())]
     print_result(
         as_json,
         {"certificates": files},
         f"Renewed {' and '.join(files)}. Running servers switch within seconds.",
         "Copy the files to clients that trust them instead of the keys, such as your payment hub.",
+        "Reload each load balancer that verifies them, or it considers the servers down.",
     )
 
 
@@ -64,6 +73,7 @@ def rotate_issuer(
     lines = [
         f"The issuer's key is now {kid}. Signed again in {tokens_dir}: {', '.join(names)}.",
         f"Replace every copy of a token outside that folder {deadline}.",
+        "Make a new backup, because earlier ones have only the old key.",
     ]
     for name in pending:
         problem = "refuses the new tokens" if statuses[name] == 401 else "has not seen the new key"

@@ -91,7 +91,9 @@ class BankBackup(msgspec.Struct, frozen=True):
     """The SHA-256 of each file in the subfolder `folder` of `keys`."""
 
 
-def back_up_bank(folder: Path, to: Path, keys_to: Path, keep: int | None) -> BankBackup:
+def back_up_bank(
+    folder: Path, to: Path, keys_to: Path, keep: int | None, *, with_store: bool = True
+) -> BankBackup:
     """Write a backup while the services may be running, and keep only this bank's latest `keep`.
 
     Print any warnings, and record the outcome for the alerts and `bank check`.
@@ -102,7 +104,9 @@ def back_up_bank(folder: Path, to: Path, keys_to: Path, keep: int | None) -> Ban
         settings = load_books(config)
         lower_backup_priority(settings)
         with report_backup(database_url(settings, config.parent)):
-            backup, warnings = _rotate_backups(folder, to.resolve(), keys_to.resolve(), keep)
+            backup, warnings = _rotate_backups(
+                folder, to.resolve(), keys_to.resolve(), keep, with_store=with_store
+            )
     except Exception as error:
         with suppress(OSError):
             write_output(folder / _FAILURE, format_error(error).encode(), private=True)
@@ -114,7 +118,7 @@ def back_up_bank(folder: Path, to: Path, keys_to: Path, keep: int | None) -> Ban
 
 
 def _rotate_backups(
-    folder: Path, to: Path, keys_to: Path, keep: int | None
+    folder: Path, to: Path, keys_to: Path, keep: int | None, *, with_store: bool
 ) -> tuple[BankBackup, list[str]]:
     if to == keys_to or to.is_relative_to(folder) or keys_to.is_relative_to(folder):
         raise OperationalError(f"--to and --keys-to must be two different folders outside {folder}")
@@ -125,7 +129,7 @@ def _rotate_backups(
         settings = load_books(config)
         store = open_backup_store(database_url(settings, config.parent))
         with closing(open_vault(settings, config)) as vault:
-            books = create_backup(store, vault.keys, data, keys).folder
+            books = create_backup(store, vault.keys, data, keys, with_store=with_store).folder
         ledger = _back_up_ledger(folder, data / "ledger")
         files = {name: _copy(folder / name, keys / "folder" / name) for name in _list_files(folder)}
         backup = BankBackup(now, str(data), str(keys), str(books), ledger, files)
@@ -216,7 +220,7 @@ def check_last_backup(folder: Path) -> Iterator[Finding]:
     remedy = join([*command, "--to", str(data.parent), "--keys-to", str(keys.parent)])
     subject = f"The backup of {backup.created_at:%Y-%m-%d %H:%M} UTC"
     try:
-        _verify_backup(folder, backup)
+        has_store = _verify_backup(folder, backup)
     except (OSError, OperationalError) as error:
         message = f"{subject} would not restore: {format_error(error)}."
         yield error_finding("backup", message, remedy)
@@ -226,8 +230,7 @@ def check_last_backup(folder: Path) -> Iterator[Finding]:
     elif backup.created_at > datetime.now(UTC):
         yield warning_finding("backup", f"{subject} is dated in the future.", remedy)
     else:
-        contents = "books, gateway messages, keys" + (", ledger" if backup.ledger else "")
-        yield ok_finding("backup", f"{subject} is intact: {contents}.")
+        yield ok_finding("backup", f"{subject} is intact: {_list_contents(backup, has_store)}.")
     changed = [
         name
         for name in _list_files(folder)
@@ -242,11 +245,21 @@ def check_last_backup(folder: Path) -> Iterator[Finding]:
         yield warning_finding("backup", message, "Back up to another disk or machine.")
 
 
-def _verify_backup(folder: Path, backup: BankBackup) -> None:
-    """Make the checks with which `books restore` and `ledger restore` begin."""
+def _list_contents(backup: BankBackup, has_store: bool) -> str:
+    contents = "keys, ledger" if backup.ledger else "keys"
+    if has_store:
+        return f"books, gateway messages, {contents}"
+    return f"{contents}. It omits the books database, so verify that database's own backups"
+
+
+def _verify_backup(folder: Path, backup: BankBackup) -> bool:
+    """Make the checks with which `books restore` and `ledger restore` begin. Return whether the
+    backup includes the store.
+    """
     books = Path(backup.books)
     manifest = books_manifest.read_manifest(books)
-    verify_checksum(books / books_manifest.STORE_FILES[manifest.engine], manifest.store_sha256)
+    if manifest.store_sha256 is not None:
+        verify_checksum(books / books_manifest.STORE_FILES[manifest.engine], manifest.store_sha256)
     if manifest.store_secret is not None and manifest.keys_file is not None:
         verify_checksum(books / manifest.keys_file, manifest.keys_sha256)
         with open_key_backup(books / manifest.keys_file, manifest.store_secret, is_intact=True):
@@ -267,3 +280,4 @@ def _verify_backup(folder: Path, backup: BankBackup) -> None:
         for entry in contents.files:
             ledger_restore.read_backup_file(ledger, entry)
         next(ledger_restore.read_backup_rows(ledger, contents, load_node_keys(node)), None)
+    return manifest.store_sha256 is not None

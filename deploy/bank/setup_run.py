@@ -40,7 +40,7 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.core.signing_limits import SIGNERS_LEVEL
-from tallystick.wallet.errors import WalletError
+from tallystick.wallet.errors import Denied, WalletError
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.endpoints import Timeouts
 
@@ -56,6 +56,11 @@ _LEVEL_7_WARNING: Final = (
     "At protocol level 7, the gateway cannot cancel a queued payment alone, one root key can weaken "
     "dual approval at once, and at most 16 sanctions hits block amounts on the settlement account. "
     "`tallystick bank check` lists what is not enforced. Ask the governor for level 8."
+)
+_NODE_REMEDY: Final = "Start the node with `network launch`, or after a restore with `node run`."
+_ISSUER_REMEDY: Final = (
+    "If this folder was restored from before `network rotate-issuer`, run that command again, and "
+    "have each node's operator copy your tokens/jwks.json into `keys` in issuers.toml."
 )
 
 
@@ -120,7 +125,8 @@ async def _check_network(context: SetupContext) -> list[str]:
             await check_reserve(context, context.settings.reserve)
     except WalletError as error:
         cause = error.message.rstrip(".")
-        context.file.report("network", f"{cause}. Start the node with `network launch`.")
+        remedy = _ISSUER_REMEDY if isinstance(error, Denied) else _NODE_REMEDY
+        context.file.report("network", f"{cause}. {remedy}")
         context.file.raise_problems()
         raise
     if level < LEVEL_MIN:

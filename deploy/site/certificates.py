@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from tallystick.common.atomic_files import write_output
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.onboarding.add_peer import reload_node
+from tallystick.deploy.proxies.backends import validate_host
 from tallystick.deploy.settings_edits import read_text_and_values
 from tallystick.deploy.site.files import edit_settings, find_settings_file
 from tallystick.network.transport.tls import (
@@ -28,8 +29,12 @@ from tallystick.node.node_keys import KeyFiles
 from tallystick.server.config import decode_text
 
 
-def renew_certificates(folder: Path, certificate: Path | None, days: int) -> list[Path]:
-    """Reissue the servers' certificates, or install a CA's. Return the files that were written."""
+def renew_certificates(
+    folder: Path, certificate: Path | None, days: int, new_hosts: Iterable[str] = ()
+) -> list[Path]:
+    """Reissue the servers' certificates, also for `new_hosts`, or install a CA's. Return the files
+    that were written.
+    """
     node_file = find_settings_file(folder, "node")
     node = None if node_file is None else load_config(node_file)
     servers = [] if (books := find_books_identity(folder)) is None else [books]
@@ -40,6 +45,7 @@ def renew_certificates(folder: Path, certificate: Path | None, days: int) -> lis
         raise OperationalError(f"{folder} has no node.toml or books.toml")
     if certificate is None:
         hosts = [node.advertised_host] if node and node.advertised_host else []
+        hosts += map(validate_host, new_hosts)
         renewed = {server.certificate: reissue(server, hosts, days) for server in servers}
     else:
         renewed = _match_certificate(certificate, servers)

@@ -34,7 +34,12 @@ class BackupLocation:
 
 
 def create_backup(
-    store: BackupStore, keys: KeyDatabase, parent: Path, keys_parent: Path | None
+    store: BackupStore,
+    keys: KeyDatabase,
+    parent: Path,
+    keys_parent: Path | None,
+    *,
+    with_store: bool = True,
 ) -> BackupLocation:
     """Write a backup into a new folder in `parent`. Neither database is changed or migrated.
 
@@ -43,6 +48,7 @@ def create_backup(
         keys: Its key database.
         parent: The folder that holds the backups; it is created if necessary.
         keys_parent: The folder for the copy of the keys, or None to put it into the backup.
+        with_store: False to copy only the keys.
 
     Raises:
         OperationalError, OSError: The backup failed, and its files were removed.
@@ -63,9 +69,10 @@ def create_backup(
         directory.mkdir(0o700, parents=True, exist_ok=True)
     try:
         store_file = partial_folder / STORE_FILES[store.engine]
-        store_file.touch(0o600)
-        store.copy_to(store_file)
-        sync_file(store_file)
+        if with_store:
+            store_file.touch(0o600)
+            store.copy_to(store_file)
+            sync_file(store_file)
         keys_location = None
         if secret is not None:
             _copy_keys(keys, keys_file, secret)
@@ -75,7 +82,7 @@ def create_backup(
             created_at=now.isoformat(timespec="seconds"),
             network=network.hex(),
             engine=store.engine,
-            store_sha256=hash_file(store_file),
+            store_sha256=hash_file(store_file) if with_store else None,
             store_secret=secret,
             keys_file=keys_location,
             keys_sha256=None if secret is None else hash_file(keys_file),

@@ -24,7 +24,8 @@ class Manifest(msgspec.Struct, frozen=True):
     network: str
     """Hash of the genesis document, in hex."""
     engine: Engine
-    store_sha256: str
+    store_sha256: str | None
+    """None if the backup has only the keys, because the store has its own backups."""
     store_secret: bytes | None
     """A copy of the store secret, used to verify the keys before the store is restored.
 

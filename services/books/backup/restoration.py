@@ -128,6 +128,11 @@ def _restore_files(
     secret = manifest.store_secret
     store_file = source.folder / STORE_FILES[manifest.engine]
     if not source.keys_only:
+        if manifest.store_sha256 is None:
+            raise OperationalError(
+                f"{source.folder} was made with --no-store; restore the books database with its "
+                "own tools, and then pass --keys-only"
+            )
         if manifest.engine != store.engine:
             raise OperationalError(
                 f"cannot restore a {manifest.engine} backup: the `database` setting specifies "

@@ -592,6 +592,23 @@ def test_backup_keeps_another_banks_backups_and_records_a_failure(banks) -> None
     assert "inside the other" in beta.back_up(keys="data/keys").stderr
 
 
+def test_backup_without_the_store_restores_only_the_keys(banks) -> None:
+    alpha, _ = banks
+    backup = Path(json.loads(alpha.back_up("--no-store").stdout)["books"])
+    assert [file.name for file in backup.iterdir()] == ["manifest.json"]
+    assert "omits the books database" in next(check_last_backup(alpha.folder)).message
+    key_files = list(alpha.folder.glob("books/people-keys.sqlite*"))
+    assert key_files
+    for file in key_files:
+        file.unlink()
+    restore = "books", "restore", backup, "--config", alpha.folder / "books/books.toml", "--yes"
+    assert "--keys-only" in run(*restore, code=1).output
+    assert not any(file.exists() for file in key_files)
+    run(*restore, "--keys-only")
+    run("personal-data", "repair", "--config", alpha.folder / "books/books.toml")
+    assert (alpha.folder / "books/people-keys.sqlite").exists()
+
+
 def send_traced_payment(alpha: Bank, beta: Bank, collector: Collector) -> None:
     """Pay with a hub's trace headers, fetch the response, and wait for the last spans."""
     (node,) = json.loads((alpha.folder / "network.json").read_text())["endpoints"]

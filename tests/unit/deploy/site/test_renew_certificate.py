@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 from typer.testing import CliRunner
 
 from tallystick.__main__ import app
@@ -37,3 +38,17 @@ def test_unusable_certificate_changes_nothing(books: Identity, tmp_path: Path) -
     assert "another key" in install(books, (tmp_path / "other.crt").read_bytes()).output
     assert "PEM certificate" in install(books, b"nonsense").output
     assert books.certificate.read_bytes() == before
+
+
+def test_added_hosts_survive_the_next_renewal(books: Identity) -> None:
+    def renew(*options):
+        command = ["network", "renew-certificate", "--folder", str(books.key.parent), *options]
+        return CliRunner().invoke(app, command)
+
+    assert renew("--host", "gateway.example", "--host", "192.0.2.9").exit_code == 0
+    assert "not a valid host name" in renew("--host", "gateway.example:7691").output
+    assert renew("--host", "other.example", "--certificate", str(books.certificate)).exit_code == 2
+    assert renew().exit_code == 0
+    extensions = x509.load_pem_x509_certificate(books.certificate.read_bytes()).extensions
+    names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert [str(name.value) for name in names][-2:] == ["gateway.example", "192.0.2.9"]
