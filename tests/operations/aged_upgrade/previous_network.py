@@ -39,7 +39,7 @@ the fraud service.
 STAFF = "anna-meier", "ben-keller", "carla-diaz", "dev-patel"
 LISTED_NAMES = {"bank-a": "Drovenhal Shipping", "bank-b": "Quorzath Mining"}
 FUNDS_MINOR = 500_000_00
-IMPORT_ROWS_MAX = 10_000
+IMPORT_ROWS_MAX = 5_000
 SYLLABLES = [consonant + vowel for consonant in "bfgklmnprstw" for vowel in "aeiou"]
 
 BANK_SETTINGS = """
