@@ -47,6 +47,8 @@ class Host:
     idle_ticks: list[int] = field(default_factory=list)
     """The times of the latest consecutive ticks, with no other event between them."""
     disk_factor: int = 1
+    write_due_ms: int = 0
+    """When the disk completes its current write."""
     durable: tuple[int, bytes] = (0, b"")
     """The height and hash of the last final block on disk."""
     down_for_ms: int = 0

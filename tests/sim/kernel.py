@@ -374,6 +374,7 @@ class Kernel(Timeline):
             return
         disk.writing = True
         delay_ms = self.rng.randint(*self.plan.disk_ms) * host.disk_factor
+        host.write_due_ms = self.now_ms + delay_ms
         self.schedule(delay_ms, lambda: self._complete_write(host, incarnation))
 
     def _complete_write(self, host: Host, incarnation: int) -> None:

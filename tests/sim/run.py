@@ -414,6 +414,8 @@ class Simulation:
         for host in world.honest_hosts:
             if host.core is None:
                 return f"{host.name} is down"
+            if host.write_due_ms > world.now_ms + self.plan.disk_ms[1]:
+                return f"{host.name} is still in a write that began while its disk was slow"
             if host.core.ledger.height < target_height:
                 return f"{host.name} stands at {host.core.ledger.height}, not {target_height}: {host.core.status()}"
             pool_size = len(host.core.pool) if isinstance(host.core, Replica) else 0
