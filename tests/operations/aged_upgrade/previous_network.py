@@ -18,6 +18,7 @@ import pytest
 
 from localnet.hub_messages import Customer, generate_customer
 from localnet.releases import find_release_unavailable_reason, unpack_previous_release
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick import LocalSigner
 from tests.e2e.deployment.booted_system import BootedSystem, boot_system
 from tests.e2e.deployment.container_engine import BASE, IMAGE, open_engine
@@ -231,10 +232,16 @@ def generate_customers(bank: str, count: int) -> list[Customer]:
 
 
 def import_customers(network: Network, bank: str, customers: list[Customer]) -> None:
-    """Add customers of the payment hub to the bank's directory."""
+    """Add customers of the payment hub to the bank's directory. Release 0.5.0 can need longer for
+    a file than its command waits, so the command is repeated.
+    """
     account = network.read_settlement_account(bank)
+
+    def import_file() -> str:
+        return network.run(f"tallystick payees import ~/customers.csv --network {bank} --as payees")
+
     for start in range(0, len(customers), IMPORT_ROWS_MAX):
         batch = customers[start : start + IMPORT_ROWS_MAX]
         rows = "".join(f"{customer.name},{customer.iban},{account}\n" for customer in batch)
         (network.machine.root / "root/customers.csv").write_text(f"name,iban,account\n{rows}")
-        network.run(f"tallystick payees import ~/customers.csv --network {bank} --as payees")
+        wait_until(import_file, "the import fails", 5 * TIMEOUT_S, ignoring=AssertionError)
