@@ -136,6 +136,10 @@ class DoubleSignGuard:
     def sequence(self) -> int:
         return self._sequence
 
+    def is_in_generation(self, view: View) -> bool:
+        """Return True if `view` belongs to the only generation in which the key may sign."""
+        return generation_for_view(view) == self.generation
+
     def get_last_prepared(self, view: View) -> tuple[Height, Link] | None:
         """Return the height and hash of the last block that we voted PREPARE for in `view`, or
         None.
@@ -240,7 +244,7 @@ class DoubleSignGuard:
         """Record that this validator has joined `view`, which forbids signing in any earlier
         view. A view of another generation is ignored.
         """
-        if generation_for_view(view) == self.generation:
+        if self.is_in_generation(view):
             self._min_view = max(self._min_view, view)
 
     def enter_generation(self, generation: int) -> None:
@@ -274,7 +278,7 @@ class DoubleSignGuard:
         """
         if view < self._min_view or (height and height < self._min_height):
             return False
-        if generation_for_view(view) != self.generation:
+        if not self.is_in_generation(view):
             return False
         slot = self._slots.get((kind, height))
         if slot is not None:

@@ -51,7 +51,13 @@ def send_complaint(state: PbftState, peers: Iterable[NodeId]) -> None:
 
 
 def record_complaint(state: PbftState, sender: NodeId, view: View) -> None:
-    if view >= state.view and not _has_complained(state, sender, view):
+    """Record a complaint about the current view or a later one.
+
+    A validator in another generation takes no part in our views. If f+1 of them counted, we would
+    repeat their complaint and ask for a view that our guard does not let us enter.
+    """
+    is_relevant = view >= state.view and state.guard.is_in_generation(view)
+    if is_relevant and not _has_complained(state, sender, view):
         state.complaints[sender] = view
 
 

@@ -139,7 +139,7 @@ def on_view_change(state: PbftState, sender: NodeId, change: ViewChange, now_ms:
     if change.signer != sender or change.epoch != state.setup.epoch:
         return None
     signed_votes.record_view_change(state, change)
-    if change.view < state.view:
+    if change.view < state.view or not state.guard.is_in_generation(change.view):
         return None
     if change.view == state.view and state.active:
         if state.new_view is not None and state.allow_retransmission(sender, now_ms):

@@ -29,6 +29,8 @@ SCENARIOS: tuple[Scenario, ...] = (
     scenarios.take_over,
     scenarios.strike_at_random,
 )
+EVERY_SIZE_IN_CI = (scenarios.lose_hidden_block, scenarios.take_over)
+"""In `take_over`, only some sizes let the party have f+1 validators."""
 
 
 def list_sizes(scenario: Scenario, engine: Engine) -> tuple[int, ...]:
@@ -46,7 +48,7 @@ CASES = [
         engine,
         validators,
         id=f"{scenario.__name__}-{engine}-{validators}",
-        marks=[pytest.mark.long] if index and scenario is not SCENARIOS[0] else [],
+        marks=[pytest.mark.long] if index and scenario not in EVERY_SIZE_IN_CI else [],
     )
     for scenario in SCENARIOS
     for engine in ENGINES
