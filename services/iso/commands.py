@@ -19,7 +19,12 @@ from tallystick.network.iso20022.message_proof import proof_to_bytes
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.payment_details import parse_id
-from tallystick.network.proofs.uetr_ids import ids_for_uetr, list_attempt_ids, parse_uetr_id
+from tallystick.network.proofs.uetr_ids import (
+    derive_payment_id,
+    ids_for_uetr,
+    list_attempt_ids,
+    parse_uetr_id,
+)
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId
@@ -27,6 +32,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.compliance.restores.reopening import read_restored_ms
 from tallystick.services.compliance.screening.requests import list_gateway_accounts
 from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.tables.gateway import State
 from tallystick.services.database.tables.interbank import HUB_CARDS
 from tallystick.services.iso.config import IsoConfig
 from tallystick.services.iso.delivery.composition import open_descriptor_store
@@ -45,10 +51,12 @@ from tallystick.services.iso.interbank.gateway_descriptor import (
 from tallystick.services.iso.interbank.gateway_keys import GatewayKeys, add_key_pair
 from tallystick.services.iso.ledger_access import build_duplicate_check
 from tallystick.services.iso.messages.message_ids import derive_message_key
+from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
+from tallystick.services.iso.payment.transaction_claims import read_other_forms
 from tallystick.services.iso.reports.payment_trace import PaymentTrace, load_traces
 from tallystick.services.iso.status.attempts import find_unpaid_objection, may_have_next_attempt
 from tallystick.services.iso.status.comparison import has_failed
-from tallystick.services.iso.status.lookups import Lookups
+from tallystick.services.iso.status.lookups import Lookups, Unused, is_undecided
 from tallystick.services.iso.store.message_numbers import get_row_number
 from tallystick.services.iso.store.message_store import (
     MessageRow,
@@ -192,7 +200,8 @@ class GatewayAdmin:
 
         Raises:
             Refused: There is not exactly one such message, another one is resolved as paid, or it
-                is said to be unpaid although a later attempt may settle or have settled.
+                is said to be unpaid although a later attempt may settle or have settled, or its
+                other form may settle.
         """
         await self._prepare_store()
         ids = _parse_payment_ids(payment)
@@ -205,6 +214,7 @@ class GatewayAdmin:
         (row,) = rows
         if not is_paid:
             await self._check_lost_attempts(ids)
+            await self._check_other_form(row)
         has_id_failed = False
         if parse_uetr_id(row.key):  # a message without its own id gets no RJCT
             has_id_failed, objection = await self._check_attempts(row.key)
@@ -227,6 +237,34 @@ class GatewayAdmin:
                 "a later attempt from before the restore may still settle; repeat the command "
                 f"after {datetime.fromtimestamp(deadline_ms / 1_000, UTC):%FT%TZ}"
             )
+
+    async def _check_other_form(self, row: MessageRow) -> None:
+        """Raise `Refused` while a message that adds or drops this one's UETR is in flight."""
+        ids = await self._list_other_form_ids(row)
+        if not ids:
+            return
+        stored = await self.books.database.read(find_messages, ids)
+        signed_ids = {id_ for id_, other in stored.items() if other.state is State.SIGNED}
+        for id_, lookup in (await self._look_up_ids(ids)).items():
+            if is_undecided(lookup) or (id_ in signed_ids and isinstance(lookup, Unused)):
+                raise bad_field_error(
+                    "cannot resolve the message as not paid, because another payment with its TxId "
+                    "may still settle; wait for that payment's outcome"
+                )
+
+    async def _list_other_form_ids(self, row: MessageRow) -> list[bytes]:
+        """Return the ids of all attempts of the payments that add or drop a message's UETR."""
+        with closing(open_vault(self.config, self.settings.books)) as vault:
+            ((_, message),) = decrypt_intact_rows(vault, [row])
+            if message is None or not (uetr := derive_transaction_uetr(message.content)):
+                return []
+            if not lacks_uetr(message):
+                return list(list_attempt_ids(derive_payment_id(message.name, uetr)))
+            others, is_indexed = await self.books.database.read(read_other_forms, vault, [message])
+        if not is_indexed:
+            raise bad_field_error("the gateway is still indexing its messages; try again later")
+        first_ids = {derive_message_key(other) for _, other in others}
+        return [id_ for first_id in sorted(first_ids) for id_ in list_attempt_ids(first_id)]
 
     async def _check_attempts(self, id_: bytes) -> tuple[bool, str]:
         """Return whether an attempt has failed, and why its payment may be paid as a later one."""

@@ -238,13 +238,16 @@ class Observer:
             id_ = step
         return id_
 
-    def gather_facts(self, row: Row) -> Facts | TransactionClaim | MissedDate:
+    def gather_facts(self, row: Row) -> Facts | TransactionClaim | MissedDate | Refusal:
         """Return the facts about a message, or the marker that must be submitted first."""
         if isinstance(id_ := self.find_attempt(row), MissedDate):
             return id_
         message = build_message(row.order)
         claim = None if row.signed else self._find_claim(row)
-        if isinstance(claim, TransactionClaim):
+        if row.id and row.is_resolved_as_paid is False and isinstance(claim, Claim | Verdict):
+            derived = self.look_up(derive_ids(row.order).derived)
+            claim = claims.apply_unpaid_resolution(claim, message, derived)
+        if isinstance(claim, TransactionClaim | Refusal):
             return claim
         standing = claim if isinstance(claim, Verdict) else claims.classify_claim(claim, message)
         if row.id != id_:
@@ -275,33 +278,42 @@ class Observer:
         recorded = None if marker == Unused() else claims.read_claim(marker, ids.derived_uetr)
         if not row.id:
             return None if row.order.has_uetr else recorded
-        rivals, declared = self.world.list_other_forms(row.order), None
-        if self.world.forms != ("any",):
-            lookups = marker, self.look_up(row.id), self.look_up(ids.derived)
-            declared = DeclaredFacts(
-                form,
-                *lookups,
-                bool(rivals),
-                self.world.is_changing,
-                row.form == "uetr",
-                row.form == form,
-            )
-        elif row.order.has_uetr:
+        message, has_history = build_message(row.order), self.world.forms != ("any",)
+        rivals = self.world.list_other_forms(row.order)
+        if row.order.has_uetr and not has_history:
             rivals = []
-        claim = claims.find_claim(build_message(row.order), declared, is_store_indexed=True)
-        if declared and isinstance(claim, Claim):
-            return claims.verify_claim(claim, build_message(row.order), declared)
-        if not isinstance(claim, MustClaim):
-            return claim
+        facts = DeclaredFacts(
+            form,
+            marker if has_history else Unused(),
+            self.look_up(row.id),
+            self.look_up(ids.derived),
+            bool(rivals),
+            self.world.is_changing,
+            row.form == "uetr",
+            row.form == form,
+        )
+        declared = facts if has_history else None
+        claim = claims.find_claim(message, declared, is_store_indexed=True)
+        if isinstance(claim, MustClaim):
+            claim = self._make_claim(row, rivals, declared, recorded)
+        return claims.verify_claim(claim, message, facts) if isinstance(claim, Claim) else claim
+
+    def _make_claim(
+        self,
+        row: Row,
+        rivals: list[Row],
+        declared: DeclaredFacts | None,
+        recorded: Claim | Verdict | None,
+    ) -> Claim | TransactionClaim | Verdict:
         claimants = [
             Claimant(
                 build_message(order), bool(signed), declared and self.look_up(derive_ids(order).own)
             )
             for order, _, signed, *_ in (*rivals, row)
         ]
-        if isinstance(claim := claims.choose_claim(claimants, form), Verdict):
+        if isinstance(claim := claims.choose_claim(claimants, self.world.forms[-1]), Verdict):
             return claim
-        return recorded or TransactionClaim(ids.derived_uetr, 1, claim)
+        return recorded or TransactionClaim(derive_ids(row.order).derived_uetr, 1, claim)
 
     def _gather_evidence(
         self, row: Row, message: Message, id_: bytes, rival: Rival | None

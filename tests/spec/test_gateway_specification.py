@@ -49,6 +49,7 @@ def list_cases():
     yield "totals", "any", "both", "restore prune"
     yield "totals-txid", "txid", "marker", "restore forget"
     yield "copy", "any", "marker", "restore"
+    yield "copy", "any", "marker", "forget prune"
     yield "copy", "uetr", "commitment", "restore"
     yield "reused-uetr", "uetr", "marker", "restore rotate"
     yield "reused-uetr", "uetr", "both", "restore prune"
@@ -156,6 +157,10 @@ def trust_claim_after_change(patch):
     patch.setattr(claims, "verify_claim", lambda claim, *_: claim)
 
 
+def leave_other_form_payable(patch):
+    patch.setattr(claims, "apply_unpaid_resolution", lambda claim, *_: claim)
+
+
 def take_holder_for_paid(patch):
     distort_evidence(patch, lambda evidence: evidence.rival is Rival.STORED, rival=Rival.PAID)
 
@@ -203,6 +208,8 @@ def pay_remembered_id(patch):
         (trust_claim_after_change, ("copy", "txid", "marker", "any"), ["paid twice"]),
         # Each of these removes a safeguard.
         (ignore_resolution, ("copy-of-unpaid", "uetr", "none", ""), ["no end"]),
+        (leave_other_form_payable, ("copy", "any", "marker", "forget prune"), ["false RJCT"]),
+        (trust_claim_after_change, ("copy", "any", "marker", "forget prune"), ["false RJCT"]),
         (reject_without_marker, ("totals", "uetr", "marker", ""), ["false RJCT"]),
         (skip_claim, ("copy", "any", "marker", ""), ["paid twice", "false RJCT"]),
         (

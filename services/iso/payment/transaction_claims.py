@@ -24,6 +24,7 @@ from tallystick.services.iso.status.claims import (
     Claimant,
     DeclaredFacts,
     MustClaim,
+    apply_unpaid_resolution,
     check_erased_claim,
     choose_claim,
     find_claim,
@@ -40,7 +41,7 @@ from tallystick.services.iso.status.lookups import (
     Unavailable,
     Unused,
 )
-from tallystick.services.iso.status.markers import Claim, TransactionClaim
+from tallystick.services.iso.status.markers import Claim, Refusal, TransactionClaim
 from tallystick.services.iso.store.erased_transactions import find_erased_transactions
 from tallystick.services.iso.store.message_index import find_payments_with_uetr
 from tallystick.services.iso.store.message_store import decrypt_intact_rows, find_messages
@@ -71,10 +72,9 @@ class TransactionClaims:
         ids = set[bytes]()
         for row, message in payments:
             if uetr := derive_transaction_uetr(message.content):
-                ids.add(self.forms.next_id)
+                ids |= {self.forms.next_id, row.key, derive_payment_id(message.name, uetr)}
                 if self.forms.history:
-                    claim_id = _derive_claim_id(message, row.key)
-                    ids |= {claim_id, row.key, derive_payment_id(message.name, uetr)}
+                    ids.add(_derive_claim_id(message, row.key))
         return ids
 
     async def claim(
@@ -92,9 +92,11 @@ class TransactionClaims:
         declared, has_history = self.forms.current, bool(self.forms.history)
         messages = [item for _, item in payments if has_history or lacks_uetr(item)]
         rivals, is_indexed = (
-            await self.database.read(self._read_other_forms, messages) if messages else ([], True)
+            await self.database.read(read_other_forms, self.vault, messages)
+            if messages
+            else ([], True)
         )
-        ids = self.list_ids([*payments, *rivals]) if has_history else set()
+        ids = self.list_ids([*payments, *rivals])
         lookups = {**lookups, **await self.duplicate_check.look_up(list(ids - lookups.keys()))}
         contested_ids = {_derive_claim_id(message, row.key) for row, message in rivals}
         claims: dict[int, Claim | Verdict] = {**await self._hold_erased_copies(payments)}
@@ -104,12 +106,9 @@ class TransactionClaims:
         for payment in payments:
             row, message = payment
             id_ = _derive_claim_id(message, row.key)
-            if has_history:
-                facts[row.number] = self._build_facts(
-                    payment, declared, lookups, id_ in contested_ids
-                )
+            facts[row.number] = self._build_facts(payment, declared, lookups, id_ in contested_ids)
             claim = self._confirmed.get(id_) or find_claim(
-                message, facts.get(row.number), is_indexed
+                message, facts[row.number] if has_history else None, is_indexed
             )
             if isinstance(claim, MustClaim):
                 unclaimed.append(payment)
@@ -123,9 +122,29 @@ class TransactionClaims:
             claimants[_derive_claim_id(message, row.key)].append(claimant)
         claims |= await self._submit_claims(unclaimed, claimants, declared)
         for row, message in payments:
-            if has_history and isinstance(claim := claims.get(row.number), Claim):
+            if isinstance(claim := claims.get(row.number), Claim):
                 claims[row.number] = verify_claim(claim, message, facts[row.number])
-        return claims
+        return claims | await self._refuse_other_forms(payments, claims, facts)
+
+    async def _refuse_other_forms(
+        self,
+        payments: Sequence[PaymentWithRow],
+        claims: Mapping[int, Claim | Verdict],
+        facts: Mapping[int, DeclaredFacts],
+    ) -> dict[int, Claim | Verdict]:
+        """Return the claims of the messages that are resolved as not paid, once their forms without
+        a UETR can no longer be paid.
+        """
+        results: dict[int, Claim | Verdict] = {}
+        for row, message in payments:
+            if row.is_resolved_as_paid is not False or row.number not in claims:
+                continue
+            result = apply_unpaid_resolution(claims[row.number], message, facts[row.number].derived)
+            while isinstance(result, Refusal):  # the winner is never `Unused`, so this runs once
+                (winner,) = (await self.refusals.reserve_unused_ids([result])).values()
+                result = apply_unpaid_resolution(claims[row.number], message, winner)
+            results[row.number] = result
+        return results
 
     async def _hold_erased_copies(self, payments: Sequence[PaymentWithRow]) -> dict[int, Verdict]:
         """Return PDNG for each payment that may repeat an erased one which made no claim."""
@@ -146,11 +165,12 @@ class TransactionClaims:
     ) -> DeclaredFacts:
         row, message = payment
         derived_uetr, _ = _identify_claim(message, row.key)
+        claim_id = _derive_claim_id(message, row.key)
         since_ms = self.forms.uetr_since_ms
         is_first_attempt = row.key == derive_message_key(message)
         return DeclaredFacts(
             declared,
-            claim=lookups[_derive_claim_id(message, row.key)],
+            claim=lookups[claim_id] if self.forms.history else Unused(),
             own=lookups[row.key],
             derived=lookups[derive_payment_id(message.name, derived_uetr)],
             has_other_form=has_other_form,
@@ -208,7 +228,7 @@ class TransactionClaims:
             ids = {derive_message_key(message)}
             if uetr := derive_transaction_uetr(message.content):
                 ids |= {derive_payment_id(message.name, uetr), TransactionClaim.derive_id(uetr)}
-            rivals, is_indexed = await self.database.read(self._read_other_forms, [message])
+            rivals, is_indexed = await self.database.read(read_other_forms, self.vault, [message])
             stored = await self.database.read(find_messages, ids)
             if rivals or stored:
                 continue
@@ -225,25 +245,24 @@ class TransactionClaims:
             return FileRejection(message.reference or "", text, "PmtId/UETR", message)
         return None
 
-    def _read_other_forms(
-        self, connection: Connection, messages: Sequence[Message]
-    ) -> tuple[list[PaymentWithRow], bool]:
-        """Return the stored payments that have the `TxId` of one of these in the other form, and
-        whether the search was complete.
-        """
-        with_uetr = find_payments_with_uetr(connection, self.vault, MESSAGES, messages)
-        keys = [key for key in with_uetr or () if parse_uetr_id(key)]
-        for message in messages:
-            uetr = derive_transaction_uetr(message.content)
-            if uetr and not lacks_uetr(message):
-                keys.append(derive_payment_id(message.name, uetr))
-        rows = [
-            row
-            for row in find_messages(connection, keys).values()
-            if row.state is not State.CHECKED
-        ]
-        pairs = decrypt_intact_rows(self.vault, rows) if rows else ()
-        return [(row, item) for row, item in pairs if item], with_uetr is not None
+
+def read_other_forms(
+    connection: Connection, vault: Vault, messages: Sequence[Message]
+) -> tuple[list[PaymentWithRow], bool]:
+    """Return the stored payments that have the `TxId` of one of these in the other form, and
+    whether the search was complete.
+    """
+    with_uetr = find_payments_with_uetr(connection, vault, MESSAGES, messages)
+    keys = [key for key in with_uetr or () if parse_uetr_id(key)]
+    for message in messages:
+        uetr = derive_transaction_uetr(message.content)
+        if uetr and not lacks_uetr(message):
+            keys.append(derive_payment_id(message.name, uetr))
+    rows = [
+        row for row in find_messages(connection, keys).values() if row.state is not State.CHECKED
+    ]
+    pairs = decrypt_intact_rows(vault, rows) if rows else ()
+    return [(row, item) for row, item in pairs if item], with_uetr is not None
 
 
 def _identify_claim(message: Message, key: bytes) -> tuple[str, int]:

@@ -8,6 +8,10 @@ A payment in the form that the bank has declared only reads the claim, unless th
 other form. Each message is stored before it looks for the other, so at least one of them finds it,
 and makes the claim for the one that may have proceeded. A change of the declared form can break
 that agreement, so the owner of a claim also passes `verify_claim`.
+
+A lost claim can become readable again, when a gap in the books is filled. Before the gateway
+rejects a message on an operator's word, it therefore uses up the id that the message has without a
+UETR (`apply_unpaid_resolution`). That id stops both forms.
 """
 
 from collections.abc import Sequence
@@ -16,6 +20,7 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from tallystick.network.iso20022.messages import Message
+from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.iso.messages.header_totals import list_equivalent_messages
 from tallystick.services.iso.messages.message_ids import deduplication_hash, get_uetr
 from tallystick.services.iso.messages.payment_status import DUPLICATE_UETR, PENDING, Verdict
@@ -24,17 +29,19 @@ from tallystick.services.iso.messages.transaction_ids import (
     lacks_uetr,
     remove_uetr_element,
 )
-from tallystick.services.iso.status.comparison import get_id_status
+from tallystick.services.iso.status.comparison import RESOLVED_AS_UNPAID, get_id_status, has_failed
 from tallystick.services.iso.status.lookups import (
     Foreign,
     Lookup,
+    PaymentUse,
     Remembered,
     Unavailable,
     Unknown,
     Unused,
     get_note,
+    is_undecided,
 )
-from tallystick.services.iso.status.markers import Claim, TransactionClaim
+from tallystick.services.iso.status.markers import Claim, Refusal, TransactionClaim
 
 _HASH_BYTES: Final = 12
 _NOT_INDEXED: Final = Verdict(PENDING, None, "The gateway is still indexing its stored messages.")
@@ -88,10 +95,11 @@ class MustClaim:
 
 
 class DeclaredFacts(NamedTuple):
-    """What matters only once a bank has declared a form, because payments may then lack claims."""
+    """What matters besides a claim. Once a bank has declared a form, payments may lack claims."""
 
     form: str
     claim: Lookup
+    """`Unused` if no form was ever declared, because the claim is then read as it is submitted."""
     own: Lookup
     derived: Lookup
     """The lookup of the id that the message would have without a UETR."""
@@ -150,7 +158,7 @@ def verify_claim(claim: Claim, message: Message, declared: DeclaredFacts) -> Cla
     """Return the claim that applies to a message, or PDNG if it may not rely on its own.
 
     Around a change of `payment_id`, a claim can reach the ledger after the other form has proceeded
-    without one.
+    without one. The other form may also have been rejected while the claim was lost.
     """
     is_reused = classify_claim(claim, message) is Standing.REUSED
     if claim.uetr != get_uetr(message) or is_reused or _is_possible_use(declared.own):
@@ -166,6 +174,29 @@ def verify_claim(claim: Claim, message: Message, declared: DeclaredFacts) -> Cla
     is_undeclared = declared.follows_declaration and declared.form not in ("any", get_form(message))
     may_be_inherited = _is_possible_use(declared.claim) or declared.has_other_form
     return _CLAIM_OUTDATED if is_undeclared and may_be_inherited else claim
+
+
+def apply_unpaid_resolution(
+    claim: Claim | Verdict, message: Message, derived: Lookup
+) -> Claim | Verdict | Refusal:
+    """Return the claim for a message that an operator has resolved as not paid, or the marker that
+    must first use up the id of its form without a UETR. `derived` is the lookup of that id.
+    """
+    if isinstance(claim, Verdict):
+        may_be_copy = claim.is_unverifiable
+    else:
+        may_be_copy = classify_claim(claim, message) is Standing.COPY
+    if lacks_uetr(message) or not may_be_copy:
+        return claim
+    derived_uetr = derive_transaction_uetr(message.content) or ""
+    if isinstance(derived, Unused):
+        id_ = derive_payment_id(message.name, derived_uetr)
+        return Refusal(id_, RESOLVED_AS_UNPAID.reason or "")
+    if is_undecided(derived):
+        return get_id_status(derived)
+    if isinstance(claim, Verdict) and isinstance(derived, PaymentUse) and not has_failed(derived):
+        return Claim(derived_uetr, b"")  # the ledger's evidence outweighs the resolution
+    return claim
 
 
 def choose_claim(claimants: Sequence[Claimant], declared_form: str) -> Claim | Verdict:

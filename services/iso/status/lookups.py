@@ -108,6 +108,15 @@ def get_receipt(lookup: Lookup) -> ReceiptDetails | None:
     return lookup.receipt if isinstance(lookup, PaymentUse) else None
 
 
+def is_undecided(lookup: Lookup) -> bool:
+    """Return whether a payment that has the id may still settle, or may have settled unseen."""
+    if isinstance(lookup, Foreign):
+        return any(map(is_undecided, lookup.uses))
+    if isinstance(lookup, PaymentUse):
+        return isinstance(lookup.outcome, Verdict) and not lookup.outcome.is_final
+    return isinstance(lookup, Unavailable)
+
+
 def is_settled_payment(lookup: Lookup) -> TypeGuard[PaymentUse]:
     """Return whether a lookup shows a payment that has settled, for whichever message."""
     return isinstance(lookup, PaymentUse) and isinstance(lookup.outcome, Settlement)

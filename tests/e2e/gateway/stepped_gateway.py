@@ -19,6 +19,7 @@ from tallystick.services.iso.commands import open_gateway_admin
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.instance import RunningGateway
 from tallystick.services.iso.interbank.envelope import MessageAcknowledgement
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.service import open_gateway
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import Key, Row, Side, State
@@ -82,6 +83,16 @@ async def run_gateway(gateway_dir: Path, **settings: object) -> AsyncIterator[Ga
     source = gateway_dir / "iso.toml"
     async with open_gateway(replace(load_config(source), **settings), source) as gateway:
         yield GatewayDriver(gateway, gateway_dir)
+
+
+def replace_lookups(monkeypatch, lookups):
+    async def look_up(self, ids, account):
+        return await original(self, ids, account) | {
+            id_: lookups[id_] for id_ in lookups.keys() & ids
+        }
+
+    original = DuplicateCheck._look_up_ids
+    monkeypatch.setattr(DuplicateCheck, "_look_up_ids", look_up)
 
 
 def execute_sql(folder: Path, statement: str) -> None:

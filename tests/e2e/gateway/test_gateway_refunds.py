@@ -24,7 +24,6 @@ from tallystick.services.database.tables.screening import HITS
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.iso.config import load_config as load_gateway_config
 from tallystick.services.iso.delivery.sender import DeliveryFailure
-from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.screening import block_coverage
 from tallystick.services.iso.status.lookups import Remembered, Unavailable
 from tallystick.services.iso.status.markers import MissedDate
@@ -49,6 +48,7 @@ from tests.e2e.gateway.gateway_calendar import (
 from tests.e2e.gateway.stepped_gateway import (
     GatewayDriver,
     execute_sql,
+    replace_lookups,
     run_gateway,
     write_token_file,
 )
@@ -140,16 +140,6 @@ def name_listed_creditor(text: str) -> str:
 
 def name_unknown_bank(text: str) -> str:
     return text.replace("BANKFRPP", "NOBKFRPP")
-
-
-def replace_lookups(monkeypatch, lookups):
-    async def look_up(self, ids, account):
-        return await original(self, ids, account) | {
-            id_: lookups[id_] for id_ in lookups.keys() & ids
-        }
-
-    original = DuplicateCheck._look_up_ids
-    monkeypatch.setattr(DuplicateCheck, "_look_up_ids", look_up)
 
 
 async def test_confirmed_hit_gives_blck_until_officers_release_it(net, new_gateway_dir, uetr):

@@ -14,7 +14,9 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.business_calendar import NO_CALENDAR
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.digest import Tag
+from tallystick.network.wire.errors import Refused
 from tallystick.services.iso.delivery.sender import DeliveryFailure
+from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr
 from tallystick.services.iso.payment import other_accounts
 from tallystick.services.iso.payment.declared_forms import DeclaredForms
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
@@ -22,7 +24,7 @@ from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.status import markers
-from tallystick.services.iso.status.lookups import Remembered, get_note
+from tallystick.services.iso.status.lookups import Remembered, Unavailable, get_note
 from tallystick.services.iso.store import order_files
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.gateway.gateway_calendar import (
@@ -45,9 +47,10 @@ from tests.e2e.gateway.stepped_gateway import (
     build_evidence,
     execute_sql,
     fetch_payee_balance,
+    replace_lookups,
     run_gateway,
 )
-from tests.unit.network.iso20022.samples import DAY, to_batch
+from tests.unit.network.iso20022.samples import DAY, parse_single_message, to_batch
 
 __all__ = ["net", "new_gateway_dir", "txid", "uetr"]
 SETTINGS = ("uetr", "txid", "any")
@@ -152,6 +155,32 @@ async def test_copy_of_an_open_payment_is_not_paid(
         assert (uetr in settled) == (setting == "uetr")
         assert await hub.process_messages() == ["ACSC"]
     assert await fetch_payee_balance(net) == before + 1_00
+
+
+@pytest.mark.parametrize("owner_has_uetr", [False, True])
+async def test_claim_that_is_found_again_does_not_pay_a_refunded_payment(
+    net, new_gateway_dir, no_wait, txid, uetr, owner_has_uetr, monkeypatch
+):
+    derived_uetr = derive_transaction_uetr(parse_single_message(sepa_payment(txid)).content)
+    forms = [(sepa_payment(txid), derived_uetr), (sepa_payment(txid, uetr), uetr)]
+    (owner, owner_uetr), (copy, copy_uetr) = forms[::-1] if owner_has_uetr else forms
+    before, folder = await fetch_payee_balance(net), new_gateway_dir()
+    with monkeypatch.context() as patch:
+        patch.setattr(DirectoryRouter, "resolve_routes", postpone_routing)
+        async with run_gateway(folder) as hub:
+            assert await hub.answers(owner) == ["PDNG"]
+    lookups = {markers.TransactionClaim.derive_id(derived_uetr): Remembered(False, "")}
+    replace_lookups(monkeypatch, lookups)
+    async with run_gateway(folder) as hub:
+        assert set(await hub.answers(copy)) == {"PDNG"}
+        lookups[owner_id := derive_payment_id("pacs.008", owner_uetr)] = Unavailable("")
+        with pytest.raises(Refused, match="its TxId may still settle"):
+            await hub.resolve(copy_uetr, is_paid=False)
+        del lookups[owner_id]
+        assert "RJCT MS03" in await hub.resolve(copy_uetr, is_paid=False)
+        lookups.clear()  # the gap is filled
+        assert "ACSC" not in await hub.process_messages()
+    assert await fetch_payee_balance(net) == before
 
 
 async def test_running_instance_follows_a_change_and_the_new_form_waits(

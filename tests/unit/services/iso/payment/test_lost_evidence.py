@@ -12,6 +12,7 @@ from tallystick.services.iso.inquiries.stored_statuses import StoredStatuses
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.messages.payment_status import Verdict, ledger_rejection_status
 from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
+from tallystick.services.iso.status.claims import Standing, apply_unpaid_resolution, classify_claim
 from tallystick.services.iso.status.comparison import (
     NEITHER_PAID,
     Evidence,
@@ -24,6 +25,7 @@ from tallystick.services.iso.status.lookups import (
     MarkerUse,
     PaymentUse,
     Remembered,
+    Settlement,
     Unavailable,
     Unused,
 )
@@ -38,6 +40,7 @@ MESSAGE = parse_single_message(
 KEY = derive_message_key(MESSAGE)
 DUPLICATE = MarkerUse(Refusal(KEY, "AM05").note)
 LOST, MISSED_DATE = Remembered(False, ""), Verdict("RJCT", "ED05")
+LOST_CLAIM = Verdict("PDNG", is_unverifiable=True)
 
 
 def build_row(key: bytes, is_paid: bool | None) -> MessageRow:
@@ -115,6 +118,17 @@ def test_status_request_for_a_duplicate_is_final_only_with_evidence(
 ):
     result = compare_message(evidence)
     assert (result.match, result.verdict.status, result.verdict.reason) == (match, status, reason)
+
+
+@pytest.mark.parametrize("derived", [Unavailable("timed out"), PaymentUse(Verdict("PDNG"))])
+def test_resolution_waits_while_the_form_without_a_uetr_may_settle(derived):
+    status = apply_unpaid_resolution(LOST_CLAIM, MESSAGE, derived)
+    assert (status.status, status.is_unverifiable) == ("PDNG", False)
+
+
+def test_resolution_does_not_hide_that_the_form_without_a_uetr_has_settled():
+    claim = apply_unpaid_resolution(LOST_CLAIM, MESSAGE, PaymentUse(Settlement(1, "")))
+    assert classify_claim(claim, MESSAGE) is Standing.POSSIBLE_COPY
 
 
 def test_taken_id_alone_is_no_rejection():

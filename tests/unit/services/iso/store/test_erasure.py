@@ -169,7 +169,8 @@ async def test_erased_payment_without_a_claim_is_not_paid_again(gateway, form, r
 
     async def claim(text: str):
         message = parse_single_message(text)
-        row = SimpleNamespace(number=1, key=derive_message_key(message), came_ms=0, signed=None)
+        key = derive_message_key(message)
+        row = SimpleNamespace(number=1, key=key, came_ms=0, signed=None, is_resolved_as_paid=None)
         return (await claims.claim([(row, message)])).get(1)
 
     original, resend = (to_sepa(SUBJECT_PAYMENT, "T-1", uetr) for uetr in (UETR, None))
