@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Final
 
-from sqlalchemy import Connection, func, insert, select
+from sqlalchemy import Connection, delete, func, insert, select
 
 from tallystick.common.time_units import DAY_MS
 from tallystick.services.books.people import erasure
@@ -161,11 +161,15 @@ class RetentionRun:
         return assessment
 
     def _mark_person_unused(self, connection: Connection, person: PersonId) -> None:
+        """Start the grace period, at the later of the host's and the ledger's time, so that neither
+        a slow clock nor books that lag shorten it. Replace a start that a fast clock has recorded.
+        """
         lock_jobs(connection)
-        if _read_unused_since_ms(connection, person) is None:
-            snapshot = self.books.open_snapshot(connection)
-            since_ms = erasure.limit_to_ledger_time(snapshot, self.now_ms)
-            connection.execute(insert(UNUSED), {"person": person, "since_ms": since_ms})
+        start_ms = max(self.now_ms, self.books.open_snapshot(connection).as_of.time_ms)
+        recorded_ms = _read_unused_since_ms(connection, person)
+        if recorded_ms is None or recorded_ms > start_ms:
+            connection.execute(delete(UNUSED).filter_by(person=person))
+            connection.execute(insert(UNUSED), {"person": person, "since_ms": start_ms})
 
     def _delete_expired_person(self, connection: Connection, assessment: Assessment) -> str | None:
         """Return the reason to keep a person if a payment, case or hold has arrived meanwhile."""

@@ -165,9 +165,21 @@ async def test_wrong_clock_does_not_postpone_the_erasure_of_an_unused_key(bank):
     early_run = build_run(bank)
     early_run.now_ms += YEAR_MS
     assert Obstacle.NO_RECORDS in (await early_run.run()).kept
+    await build_run(bank).run()  # the clock has been corrected
     await advance(bank, GRACE_MS)
     await build_run(bank).run()
     assert list_known(bank) == [ERIKA, BAKER]
+
+
+@pytest.mark.parametrize("slow_clock", ["host", "books"])
+async def test_slow_clock_does_not_shorten_the_grace_period_of_an_unused_key(bank, slow_clock):
+    bank.vault.get_or_create_person(iban_identifier(MAX[1]))
+    first_run = build_run(bank)
+    first_run.now_ms += -GRACE_MS if slow_clock == "host" else GRACE_MS
+    await first_run.run()
+    await advance(bank, 1 if slow_clock == "host" else GRACE_MS + 1)
+    await build_run(bank).run()
+    assert MAX in list_known(bank)
 
 
 async def test_wrong_clock_does_not_end_the_pause_after_a_restore(bank):
