@@ -225,6 +225,8 @@ def check_last_backup(folder: Path) -> Iterator[Finding]:
         message = f"{subject} would not restore: {format_error(error)}."
         yield error_finding("backup", message, remedy)
         return
+    if not has_store:
+        remedy += " --no-store"
     if datetime.now(UTC) - backup.created_at > AGE_MAX:
         yield warning_finding("backup", f"{subject} is more than a day old.", remedy)
     elif backup.created_at > datetime.now(UTC):

@@ -21,6 +21,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from datetime import timedelta
 from enum import IntEnum, auto
 from importlib.util import find_spec
 from pathlib import Path
@@ -592,11 +593,13 @@ def test_backup_keeps_another_banks_backups_and_records_a_failure(banks) -> None
     assert "inside the other" in beta.back_up(keys="data/keys").stderr
 
 
-def test_backup_without_the_store_restores_only_the_keys(banks) -> None:
+def test_backup_without_the_store_restores_only_the_keys(banks, monkeypatch) -> None:
     alpha, _ = banks
     backup = Path(json.loads(alpha.back_up("--no-store").stdout)["books"])
     assert [file.name for file in backup.iterdir()] == ["manifest.json"]
     assert "omits the books database" in next(check_last_backup(alpha.folder)).message
+    monkeypatch.setattr("tallystick.deploy.bank.backup.AGE_MAX", timedelta(0))
+    assert next(check_last_backup(alpha.folder)).remedy.endswith(" --no-store")
     key_files = list(alpha.folder.glob("books/people-keys.sqlite*"))
     assert key_files
     for file in key_files:
