@@ -319,8 +319,7 @@ def _run_hit_decision(
         return
     typer.echo(escape_controls(f"{state}: {hit.screened_name} ({hit.lists}), case {hit.case}"))
     typer.echo(
-        f"{_CONSEQUENCES[state]}, in the case or as "
-        "`tallystick fraud screening payments --bank BANK` shows."
+        f"{_CONSEQUENCES[state]}, in the case or as `tallystick fraud screening payments` shows."
     )
     if state == "confirmed" and no_freeze_reason is None and hit.unfrozen_accounts:
         typer.echo("The fraud service now freezes the accounts. Check with `tallystick hits show`.")

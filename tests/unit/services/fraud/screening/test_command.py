@@ -57,6 +57,11 @@ def screening(tmp_path, monkeypatch):
     return run_command
 
 
+def test_bank_is_required_outside_its_folder(screening):
+    code, output = screening("payments", bank=None)
+    assert (code, "required outside" in output) == (2, True)
+
+
 def test_only_complete_and_current_list_is_imported(screening):
     import_args = ("import", "opensanctions", "eu.csv", "--name", "EU")
     assert "no sanctions list" in screening("check", "Oskel Varnik")[1]
