@@ -61,6 +61,7 @@ def build_units(
         if path.parent != folder / WALLETS
     )
     uses_postgresql = not load_books(services[BOOKS].config).database.startswith("sqlite:")
+    books_configs = (folder / SETTINGS_FILES[BOOKS]).resolve(), services[BOOKS].config.resolve()
     units: dict[str, Service] = {}
     for service in services.values():
         unit = _build_unit(service, f"{name}-{service.name}")
@@ -72,6 +73,7 @@ def build_units(
         is_config_public = unit.config.stat().st_mode & S_IROTH  # not if it has a password
         units[service.name] = replace(
             unit,
+            other_settings=(*unit.other_settings, *(() if service.name == NODE else books_configs)),
             unit=find_installed_unit(unit, root) or unit.unit,
             after=tuple(after),
             environment=f"{DRAIN_DELAY_VARIABLE}={DRAIN_DELAY_S}" if instance else "",

@@ -193,6 +193,7 @@ def build_books_service(settings: BooksConfig, config: Path, name: str) -> Servi
             *_list_client_secret_files(settings),
         ),
         credentials=_list_url_files(settings, config),
+        other_settings=_list_issuers_files(settings),
         restricted=tuple(
             Path(f"{file}{suffix}")
             for file in _list_sqlite_files(settings.database, config)
@@ -222,6 +223,7 @@ def build_web3_service(
         writable=_list_books_writable_dirs(settings, config),
         private=(resolve_symlinks_safely(settings.tls_key), *_list_client_secret_files(settings)),
         credentials=_list_url_files(settings, config),
+        other_settings=_list_issuers_files(settings),
         ports=(port,),
         memory_mb=BOOKS_MEMORY_MB,
     )
@@ -245,6 +247,7 @@ def build_relay_service(settings: RelayConfig, config: Path, name: str) -> Servi
         private=tuple(resolve_symlinks_safely(path) for path in secrets if path is not None),
         credentials=_list_url_files(books_settings, books_config),
         books_config=books_config,
+        other_settings=_list_issuers_files(books_settings),
         ports=(_parse_listen_port(settings.listen),),
         memory_mb=BOOKS_MEMORY_MB,
     )
@@ -301,6 +304,7 @@ def build_gateway_service(settings: IsoConfig, config: Path, name: str) -> Servi
         uses_pkcs11=isinstance(settings.keystore, ExternalKey),
         credentials=_list_url_files(books_settings, books_config),
         books_config=books_config,
+        other_settings=_list_issuers_files(books_settings),
         ports=(_parse_listen_port(settings.listen),),
         memory_mb=BOOKS_MEMORY_MB,
     )
@@ -352,6 +356,7 @@ def build_fraud_service(settings: "FraudConfig", config: Path, name: str) -> Ser
         uses_pkcs11=isinstance(settings.keystore, ExternalKey),
         credentials=_list_url_files(books_settings, books_config),
         books_config=books_config,
+        other_settings=_list_issuers_files(books_settings),
         ports=(_parse_listen_port(settings.listen),),
         memory_mb=FRAUD_MEMORY_MB,
         notifies_ready=False,
@@ -429,6 +434,10 @@ def _list_key_cache_dirs(settings: BooksConfig, config: Path) -> tuple[Path, ...
     if settings.issuers is None:
         return ()
     return (resolve_symlinks_safely(config.parent / KEY_CACHE_FOLDER),)
+
+
+def _list_issuers_files(settings: BooksConfig) -> tuple[Path, ...]:
+    return () if settings.issuers is None else (settings.issuers.resolve(),)
 
 
 def _list_client_secret_files(settings: BooksConfig) -> tuple[Path, ...]:

@@ -65,13 +65,21 @@ class Service:
     """Files that only their owner and group may read. They may be absent."""
     books_config: Path | None = None
     """The settings of the books service whose database this service uses."""
+    other_settings: tuple[Path, ...] = ()
+    """Further settings files that `install` reads. They may be absent."""
+
+    @property
+    def settings_files(self) -> tuple[Path, ...]:
+        """The files from which `install` derives the sandbox. A service that could rewrite them
+        could widen its own access, so they are read-only even inside a writable directory.
+        """
+        paths = self.config, self.books_config, *self.other_settings
+        return tuple(dict.fromkeys(filter(None, paths)))
 
     def uses_path(self, path: Path) -> bool:
         """Return whether `path` overlaps one of the paths that the service uses."""
-        return any(
-            own.is_relative_to(path) or path.is_relative_to(own)
-            for own in (*self.private, *self.writable, *self.readable, *self.credentials)
-        )
+        paths = self.config, *self.private, *self.writable, *self.readable, *self.credentials
+        return any(own.is_relative_to(path) or path.is_relative_to(own) for own in paths)
 
     @property
     def text(self) -> str:
@@ -93,6 +101,7 @@ class Service:
             "environment": self.environment and f"\nEnvironment={self.environment}",
             "command": " ".join(map(quote_argument, self.command)),
             "writable": " ".join(_quote_word(str(path)) for path in self.writable),
+            "settings": " ".join(_quote_word(f"-{path}") for path in self.settings_files),
             "hidden": " ".join(_quote_word(f"-{path}") for path in self.hidden),
             "after": "".join(f" {unit}.service" for unit in self.after),
             "memory_high": f"{self.memory_mb * 3 // 4}M",

@@ -158,6 +158,8 @@ def test_service_can_read_no_root_key_and_no_secret_of_another_bank(banks, unit)
     assert f"/{own}/wallets/" not in readable
     assert (f"/{own}/iso/gateway.password" in readable) == unit.endswith("gateway")
     assert ("pgpass" in readable) == (own == "bank-a" and not unit.endswith("node"))
+    settings = f"$(find {HOME}/bank-[ab] -name '*.toml')"
+    assert banks.run(f"{sandbox} find {settings} -writable 2>/dev/null || :").split() == []
 
 
 def test_killed_gateway_restarts_and_is_active_only_once_it_listens(banks) -> None:

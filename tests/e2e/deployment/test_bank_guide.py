@@ -309,6 +309,9 @@ def test_units_are_ordered_keep_installed_names_and_get_no_root_key(banks: Banks
     _, books, fraud, gateway = build_units(folder, "b", tmp_path, with_node=True)
     signing_keys = {folder / "iso/gateway.json", folder / "fraud/attester.json"}
     assert [len(signing_keys & set(unit.hidden)) for unit in (books, fraud, gateway)] == [2, 1, 1]
+    assert all(
+        folder / "books/books.toml" in unit.settings_files for unit in (books, fraud, gateway)
+    )
     assert "Type=notify" in fraud.text
     earlier = "tallystick-old.service tallystick-b-books.service tallystick-b-fraud.service"
     assert f" {earlier}\n" in gateway.text

@@ -63,6 +63,12 @@ def test_service_can_read_its_own_key(bank, gateway):
     assert adopt_installed_unit(fraud, bank.parent, is_named=False).hidden == (bank / "wallets",)
 
 
+def test_service_can_read_its_own_settings(bank, gateway):
+    books = define_service(bank, "books")
+    write_unit(bank, replace(gateway, hidden=(bank / "wallets", books.config)))
+    assert adopt_installed_unit(books, bank.parent, is_named=False).hidden == (bank / "wallets",)
+
+
 def test_service_is_refused_a_root_key(bank, gateway):
     service = define_service(bank, "iso", private=(bank / "wallets/root.keystore.json",))
     with pytest.raises(OperationalError, match="unlocks a root key"):

@@ -152,6 +152,14 @@ def test_books_service_runs_as_different_user_than_nodes(network_folder: Path) -
     assert users.pop("reserve") not in users.values()
 
 
+def test_no_service_can_rewrite_the_settings_that_define_a_sandbox(network_folder: Path) -> None:
+    for service in build_all_services(network_folder):
+        (read_only,) = get_unit_setting(service, "ReadOnlyPaths")
+        assert f"-{service.config}" in read_only.split()
+        if service.user == "tallystick-books":
+            assert f"-{network_folder}/books/books.toml" in read_only.split()
+
+
 def test_fraud_service_cannot_write_models(network_folder: Path) -> None:
     service = scorer(network_folder)
     assert get_unit_setting(service, "ReadWritePaths") == [
