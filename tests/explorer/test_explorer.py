@@ -22,7 +22,7 @@ from tests.explorer.planted_bugs import (
 )
 
 CHUNK_SIZE = 100
-RUNS = {"raft": 2_000, "pbft": 1_500}
+RUNS = {"raft": 2_000, "pbft": 2_000}
 """The number of runs per engine, which take about half a minute on one core."""
 VIOLATION_ERRORS = (AssertionError, InvariantError)
 
@@ -82,7 +82,7 @@ def test_exploration_is_deterministic() -> None:
         ("raft", plant_unpersisted_term_and_vote),
         ("raft", plant_stale_log_may_lead),
         ("pbft", plant_tip_by_view_only),
-        ("pbft", plant_tip_by_height_first),  # found by one run in 700
+        ("pbft", plant_tip_by_height_first),
         ("pbft", plant_view_change_without_proof),
         ("pbft", plant_ignored_guard),
         ("pbft", plant_prepare_for_wrong_parent),

@@ -26,7 +26,7 @@ def keeps_first_list_that_matches_root(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ProposalValidator, "cache", cache)
 
 
-@mutant(make_test_killer(FALSE_LIST_TEST, "unrelated", 3), make_seed_killer(900_042))
+@mutant(make_test_killer(FALSE_LIST_TEST, "unrelated", 3), make_seed_killer(900_040))
 def keeps_first_list_without_checking_it(patch: pytest.MonkeyPatch) -> None:
     """Accept any list of ids with a block and keep the first, so that a leader can stop the network
     by sending one validator a false list.

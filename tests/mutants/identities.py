@@ -14,6 +14,7 @@ from tallystick.contracts.outcomes import Decision
 from tallystick.contracts.state import WorkingSet
 from tallystick.network.wire import keys
 from tallystick.network.wire.ids import BodyId
+from tallystick.network.wire.transactions import Transfer
 from tallystick.node.core.events import BodyVerdict, CheckedBody
 from tallystick.node.core.mempool.admission import BodyChecker
 from tests.mutants.killers import make_test_killer
@@ -39,7 +40,7 @@ def ids_are_global(patch: pytest.MonkeyPatch) -> None:
     ) -> list[BodyVerdict]:
         return [
             replace(body, key=bytes(20) + body.transaction.id)
-            if isinstance(body, CheckedBody)
+            if isinstance(body, CheckedBody) and isinstance(body.transaction, Transfer)
             else body
             for body in original(checker, raws, ids)
         ]

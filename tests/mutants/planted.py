@@ -384,15 +384,10 @@ def members_further_ahead_do_not_count(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(view_change, "_maybe_start_new_view", open_)
 
 
-@mutant(
-    *(
-        make_test_killer(test_view_change.test_network_recovers_after_total_power_loss, down)
-        for down in (2, 3)
-    )
-)
+@mutant(make_test_killer(test_view_change.test_view_change_continues_after_total_power_loss))
 def own_view_change_forgotten_after_a_restart(patch: pytest.MonkeyPatch) -> None:
     """Forget a validator's own view change on restart, so that q view changes are never collected
-    and no timer runs.
+    for that view.
     """
     original = core.Pbft.__init__
 
@@ -401,6 +396,7 @@ def own_view_change_forgotten_after_a_restart(patch: pytest.MonkeyPatch) -> None
     ) -> None:
         original(self, setup, crypto, restored, now_ms)
         self._state.view_changes.clear()
+        self._state.own_view_change = None
         if not self._state.active:
             self._state.view_timer.on_view_left(now_ms)
 
@@ -452,16 +448,18 @@ def view_is_led_again_after_a_restart(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(state.PbftState, "begin_view", begin_view)
 
 
-@mutant(
-    make_test_killer(test_normal_case.test_isolated_leader_stays_in_view_without_busy_looping),
-    make_seed_killer(26),
-)
+@mutant(make_test_killer(test_normal_case.test_isolated_leader_stays_in_view_without_busy_looping))
 def deadline_in_the_past_while_isolated(patch: pytest.MonkeyPatch) -> None:
     """Leave an isolated validator's deadline in the past, so that it requests ticks in a busy
     loop.
     """
-    patch.setattr(state.PbftState, "has_quorum_connected", property(lambda _: True))
-    patch.setattr(view_change, "start_view_change", lambda *_: None)
+
+    def get_next_tick_ms(self: core.Pbft) -> int:
+        tick_ms = original(self)
+        return min(tick_ms, self._state.view_timer.deadline_ms or tick_ms)
+
+    original = core.Pbft._next_tick_ms
+    patch.setattr(core.Pbft, "_next_tick_ms", get_next_tick_ms)
 
 
 # -- the ledger ------------------------------------------------------------------------------------

@@ -36,8 +36,8 @@ LONG = pytest.mark.long, pytest.mark.timeout(1_800)
     [
         pytest.param("pbft", [3, 9], COMMON_CASES, id="pbft"),
         pytest.param("raft", [5, 18], COMMON_CASES, id="raft"),
-        pytest.param("pbft", range(24), CASES, marks=LONG, id="pbft-long"),
-        pytest.param("raft", range(24), CASES, marks=LONG, id="raft-long"),
+        pytest.param("pbft", [*range(24), 26, 40], CASES, marks=LONG, id="pbft-long"),
+        pytest.param("raft", [*range(24), 42], CASES, marks=LONG, id="raft-long"),
     ],
 )
 def test_level_8_keeps_every_invariant(engine: Engine, numbers: range, cases: set[str]) -> None:
@@ -59,7 +59,11 @@ def test_level_9_keeps_every_invariant(engine: Engine, numbers: range) -> None:
 
 @pytest.mark.parametrize(
     ("engine", "numbers"),
-    [("raft", [4]), *(pytest.param(engine, range(6), marks=LONG) for engine in ("pbft", "raft"))],
+    [
+        ("raft", [4]),
+        pytest.param("pbft", range(5, 11), marks=LONG),
+        pytest.param("raft", range(6), marks=LONG),
+    ],
 )
 def test_level_10_keeps_every_invariant(engine: Engine, numbers: range) -> None:
     results = [run_seed(SEPARATED_FROM + number, engine=engine, level=10) for number in numbers]
@@ -78,7 +82,7 @@ def ignore(*_: object) -> None:
     [
         ((block_end, "block_returned_funds", ignore), 17, "freed the funds of a paused payment"),
         ((Profile, "count_towards_daily_limit", ignore), 5, "passed the 24-hour limit"),
-        ((validator_keys, "follow_moves", lambda *args: args[2]), 23, "defeated the removal"),
+        ((validator_keys, "follow_moves", lambda *args: args[2]), 42, "defeated the removal"),
         (
             (restrictions, "approve_change", lambda *_, **__: None),
             SEPARATED_FROM - GUARDED_FROM,

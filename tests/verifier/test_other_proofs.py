@@ -3,6 +3,7 @@ proofs and state records.
 """
 
 import random
+import re
 from collections.abc import Callable, Iterator
 from hashlib import sha256
 from typing import Any
@@ -178,7 +179,8 @@ def test_verifiers_accept_only_canonical_state_proofs(js_verifier: JsVerifier) -
 def test_verifiers_agree_on_every_changed_byte(
     js_verifier: JsVerifier, name: str, rotation: int
 ) -> None:
-    """Only whitespace in a record file may change without invalidating it.
+    """Only whitespace in a record file may change without invalidating it. So may the key of an
+    absent record, because its proof also holds for other absent keys in the same bucket.
 
     Each rotation changes every byte once. Together they apply every mutation to every byte.
     """
@@ -194,6 +196,8 @@ def test_verifiers_agree_on_every_changed_byte(
     ]
     flips = [(offset, byte) for offset, byte in flips if file[offset] != byte]
     verifier, is_absence = Verifier(genesis_from_json(GENESIS)), name.endswith("absence")
+    key = re.search(rb'"key": "(\w+)"', file)
+    key_offsets = range(*key.span(1)) if key else range(0)
     mismatches: list[Any] = []
     for (offset, byte), js_result in zip(
         flips, js_verifier.verify_flips(GENESIS, file, flips), strict=True
@@ -205,7 +209,8 @@ def test_verifiers_agree_on_every_changed_byte(
             and python_result[0] is True
             and msgspec.json.format(mutated, indent=2) + b"\n" == file
         )
-        if python_result != js_result or (python_result[0] is True and not only_whitespace):
+        is_harmless = only_whitespace or (name == "no-record" and offset in key_offsets)
+        if python_result != js_result or (python_result[0] is True and not is_harmless):
             mismatches.append((offset, byte, python_result, js_result))
     assert mismatches == []
     assert len(flips) > 0.9 * len(file)

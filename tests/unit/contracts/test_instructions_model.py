@@ -234,7 +234,7 @@ def test_ledger_balances_match_double_entry_model(examples: int) -> None:
             if model.pending:
                 model.block(DAY_MS, [])
         assert not model.pending
-        model.block(3 * DAY_MS, [])  # an ended instruction's record still reserves its id
+        model.block(5 * DAY_MS, [])  # an id stays reserved until the longest deal would have ended
         model.s.sweep()
         assert not [
             key

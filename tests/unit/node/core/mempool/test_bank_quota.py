@@ -1,9 +1,12 @@
 """Neither forged transactions nor one busy account use up a bank's share of blocks and mempools."""
 
+from unittest.mock import patch
+
 import pytest
 from msgspec.structs import replace
 
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.node.core.mempool import copy_limit
 from tallystick.node.core.mempool.bank_quota import BANK_WAITING_MAX, BankAllowance, BankQuotas
 from tallystick.node.core.messages import Forward
 from tests.unit.node.core.replica_network import STEADY, ReplicaNetwork
@@ -37,9 +40,10 @@ def test_forged_payments_do_not_consume_bank_quota() -> None:
     assert record is not None
 
 
+@patch.object(copy_limit, "COPIES_MAX", 1_000)
 def test_forged_copies_do_not_delay_genuine_payment() -> None:
     """A client submits to malicious validator 3, which broadcasts copies signed with other keys.
-    The client then retries on another node.
+    The client then retries on another node. The quota must suffice without the limit on copies.
     """
     network = ReplicaNetwork(
         parameters=replace(STEADY, block_transactions_max=10), running=(0, 1, 2)
