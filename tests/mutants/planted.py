@@ -384,7 +384,7 @@ def members_further_ahead_do_not_count(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(view_change, "_maybe_start_new_view", open_)
 
 
-@mutant(make_test_killer(test_view_change.test_view_change_continues_after_total_power_loss))
+@mutant(make_test_killer(test_view_change.test_view_change_continues_after_a_restart))
 def own_view_change_forgotten_after_a_restart(patch: pytest.MonkeyPatch) -> None:
     """Forget a validator's own view change on restart, so that q view changes are never collected
     for that view.

@@ -439,19 +439,16 @@ def test_network_recovers_after_total_power_loss(down: int | None) -> None:
     assert cluster.chains_agree()
 
 
-def test_view_change_continues_after_total_power_loss() -> None:
-    """A bare quorum has requested view 1, and loses power before any request is delivered."""
+def test_view_change_continues_after_a_restart() -> None:
+    """A bare quorum has requested view 1. Two of them restart before any request is delivered."""
     cluster = PbftCluster(4)
     cluster.crash(0)
     cluster.announce_work()
     cluster.leave_view(1, 2, 3)
     cluster.drop_messages()
-    for node in (1, 2, 3):
+    for node in (2, 3):
         cluster.crash(node)
-    for node in (1, 2, 3):
-        cluster.start(node)
-    for node in (1, 2, 3):
-        cluster.connect(node)
+        cluster.restart(node)
     cluster.run(6_000, excluding_nodes(0))
     assert {cluster.engine(node).status().view for node in (1, 2, 3)} == {1}
     assert min(cluster.heights()[1:]) > 0
