@@ -54,9 +54,15 @@ from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
 from tallystick.services.iso.payment.transaction_claims import read_other_forms
 from tallystick.services.iso.reports.payment_trace import PaymentTrace, load_traces
-from tallystick.services.iso.status.attempts import find_unpaid_objection, may_have_next_attempt
+from tallystick.services.iso.status.attempts import (
+    find_other_form_objection,
+    find_unpaid_objection,
+    may_have_next_attempt,
+)
+from tallystick.services.iso.status.claims import build_claim, list_copy_ids
 from tallystick.services.iso.status.comparison import has_failed
-from tallystick.services.iso.status.lookups import Lookups, Unused, is_undecided
+from tallystick.services.iso.status.lookups import Lookups
+from tallystick.services.iso.status.markers import TransactionClaim
 from tallystick.services.iso.store.message_numbers import get_row_number
 from tallystick.services.iso.store.message_store import (
     MessageRow,
@@ -200,8 +206,8 @@ class GatewayAdmin:
 
         Raises:
             Refused: There is not exactly one such message, another one is resolved as paid, or it
-                is said to be unpaid although a later attempt may settle or have settled, or its
-                other form may settle.
+                is said to be unpaid although a later attempt or its other form may settle or have
+                settled.
         """
         await self._prepare_store()
         ids = _parse_payment_ids(payment)
@@ -234,37 +240,33 @@ class GatewayAdmin:
             return
         if any(map(may_have_next_attempt, (await self._look_up_ids(ids)).values())):
             raise bad_field_error(
-                "a later attempt from before the restore may still settle; repeat the command "
+                "an attempt from before the restore may still settle; repeat the command "
                 f"after {datetime.fromtimestamp(deadline_ms / 1_000, UTC):%FT%TZ}"
             )
 
     async def _check_other_form(self, row: MessageRow) -> None:
-        """Raise `Refused` while a message that adds or drops this one's UETR is in flight."""
-        ids = await self._list_other_form_ids(row)
-        if not ids:
-            return
-        stored = await self.books.database.read(find_messages, ids)
-        signed_ids = {id_ for id_, other in stored.items() if other.state is State.SIGNED}
-        for id_, lookup in (await self._look_up_ids(ids)).items():
-            if is_undecided(lookup) or (id_ in signed_ids and isinstance(lookup, Unused)):
-                raise bad_field_error(
-                    "cannot resolve the message as not paid, because another payment with its TxId "
-                    "may still settle; wait for that payment's outcome"
-                )
-
-    async def _list_other_form_ids(self, row: MessageRow) -> list[bytes]:
-        """Return the ids of all attempts of the payments that add or drop a message's UETR."""
+        """Raise `Refused` if a message that adds or drops this one's UETR is in flight, or has
+        settled as a later attempt.
+        """
         with closing(open_vault(self.config, self.settings.books)) as vault:
-            ((_, message),) = decrypt_intact_rows(vault, [row])
+            message = next((message for _, message in decrypt_intact_rows(vault, [row])), None)
             if message is None or not (uetr := derive_transaction_uetr(message.content)):
-                return []
-            if not lacks_uetr(message):
-                return list(list_attempt_ids(derive_payment_id(message.name, uetr)))
+                return
             others, is_indexed = await self.books.database.read(read_other_forms, vault, [message])
         if not is_indexed:
             raise bad_field_error("the gateway is still indexing its messages; try again later")
-        first_ids = {derive_message_key(other) for _, other in others}
-        return [id_ for first_id in sorted(first_ids) for id_ in list_attempt_ids(first_id)]
+        first_ids = [derive_payment_id(message.name, uetr)]
+        if lacks_uetr(message):
+            first_ids = list_copy_ids(message, (build_claim(other) for _, other in others))
+        ids = [id_ for first_id in first_ids for id_ in list_attempt_ids(first_id)]
+        await self._check_lost_attempts([*ids, TransactionClaim.derive_id(uetr)])
+        stored = await self.books.database.read(find_messages, ids)
+        signed_ids = {id_ for id_, other in stored.items() if other.state is State.SIGNED}
+        for id_, lookup in (await self._look_up_ids(ids)).items():
+            if objection := find_other_form_objection(id_, lookup, id_ in signed_ids):
+                raise bad_field_error(
+                    f"cannot resolve the message as not paid, because {objection}"
+                )
 
     async def _check_attempts(self, id_: bytes) -> tuple[bool, str]:
         """Return whether an attempt has failed, and why its payment may be paid as a later one."""

@@ -16,7 +16,7 @@ from itertools import product
 from typing import NamedTuple
 
 from tallystick.network.iso20022.messages import Message, read
-from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids
 from tallystick.services.iso.messages.execution_dates import value_date
 from tallystick.services.iso.messages.message_ids import derive_message_key, has_same_content
 from tallystick.services.iso.messages.payment_status import Verdict
@@ -122,7 +122,8 @@ class Scenario:
     """What a payment leaves: a `commitment`, a fingerprint in a `marker`, `both`, or `none`."""
     faults: frozenset[str]
     """Each occurs at most once: `restore`, `rotate`, `prune`, `forget` (prune blocks that the books
-    lack), `hold`, `queue` (which may miss the value date), and a new value of `payment_id`.
+    lack), `fill` (the books get them after all), `hold`, `queue` (which may miss the value date),
+    and a new value of `payment_id`.
     """
     lost: Order | None = None
     """An order that was paid before a restore, and that the hub does not send again."""
@@ -245,8 +246,7 @@ class Observer:
         message = build_message(row.order)
         claim = None if row.signed else self._find_claim(row)
         if row.id and row.is_resolved_as_paid is False and isinstance(claim, Claim | Verdict):
-            derived = self.look_up(derive_ids(row.order).derived)
-            claim = claims.apply_unpaid_resolution(claim, message, derived)
+            claim = self._stop_all_forms(row, claim)
         if isinstance(claim, TransactionClaim | Refusal):
             return claim
         standing = claim if isinstance(claim, Verdict) else claims.classify_claim(claim, message)
@@ -297,6 +297,17 @@ class Observer:
         if isinstance(claim, MustClaim):
             claim = self._make_claim(row, rivals, declared, recorded)
         return claims.verify_claim(claim, message, facts) if isinstance(claim, Claim) else claim
+
+    def _stop_all_forms(self, row: Row, claim: Claim | Verdict) -> Claim | Verdict | Refusal:
+        message = build_message(row.order)
+        others = (build_message(other.order) for other in self.world.list_other_forms(row.order))
+        copy_ids = claims.list_copy_ids(message, [claim, *map(claims.build_claim, others)])
+        for first_id in derive_ids(row.order).derived, *copy_ids:
+            lookups = {id_: self.look_up(id_) for id_ in list_attempt_ids(first_id)}
+            claim = claims.apply_unpaid_resolution(claim, message, first_id, lookups)
+            if isinstance(claim, Refusal):
+                break
+        return claim
 
     def _make_claim(
         self,
@@ -615,6 +626,10 @@ class GatewayModel:
         elif fault in ("any", "txid", "uetr"):
             forms, is_changing = (*world.forms, fault), world.forms[-1] == "txid"
             yield state._replace(world=world._replace(forms=forms, is_changing=is_changing))
+        elif fault == "fill":
+            if lost := {item for item in world.ledger if item.source == "validators"}:
+                found = {item._replace(source="books") for item in lost}
+                yield state._replace(world=world._replace(ledger=world.ledger - lost | found))
         elif world.ledger and not state.tasks:  # every transaction ends before blocks are pruned
             source = "books" if fault == "prune" else "validators"
             ledger = frozenset(item._replace(source=source) for item in world.ledger)

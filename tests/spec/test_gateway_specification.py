@@ -49,7 +49,7 @@ def list_cases():
     yield "totals", "any", "both", "restore prune"
     yield "totals-txid", "txid", "marker", "restore forget"
     yield "copy", "any", "marker", "restore"
-    yield "copy", "any", "marker", "forget prune"
+    yield "copy", "any", "marker", "forget fill"
     yield "copy", "uetr", "commitment", "restore"
     yield "reused-uetr", "uetr", "marker", "restore rotate"
     yield "reused-uetr", "uetr", "both", "restore prune"
@@ -66,6 +66,8 @@ def list_cases():
 
 def list_long_cases():
     yield "later-date", "uetr", "marker", "queue forget"
+    for payment_id in "any", "txid", "uetr":
+        yield "copy", payment_id, "marker", "restore forget fill"
     for proof in "both", "none":
         yield "later-date", "uetr", proof, "queue restore"
         yield "reused-uetr", "uetr", proof, "hold restore"
@@ -161,6 +163,10 @@ def leave_other_form_payable(patch):
     patch.setattr(claims, "apply_unpaid_resolution", lambda claim, *_: claim)
 
 
+def ignore_stored_copies(patch):
+    patch.setattr(claims, "list_copy_ids", lambda *_: [])
+
+
 def take_holder_for_paid(patch):
     distort_evidence(patch, lambda evidence: evidence.rival is Rival.STORED, rival=Rival.PAID)
 
@@ -208,8 +214,8 @@ def pay_remembered_id(patch):
         (trust_claim_after_change, ("copy", "txid", "marker", "any"), ["paid twice"]),
         # Each of these removes a safeguard.
         (ignore_resolution, ("copy-of-unpaid", "uetr", "none", ""), ["no end"]),
-        (leave_other_form_payable, ("copy", "any", "marker", "forget prune"), ["false RJCT"]),
-        (trust_claim_after_change, ("copy", "any", "marker", "forget prune"), ["false RJCT"]),
+        (leave_other_form_payable, ("copy", "any", "marker", "forget fill"), ["false RJCT"]),
+        (ignore_stored_copies, ("copy", "any", "marker", "forget fill"), ["false RJCT"]),
         (reject_without_marker, ("totals", "uetr", "marker", ""), ["false RJCT"]),
         (skip_claim, ("copy", "any", "marker", ""), ["paid twice", "false RJCT"]),
         (

@@ -10,7 +10,7 @@ from sqlalchemy import Connection
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.proofs.uetr_ids import derive_payment_id, parse_uetr_id
+from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids, parse_uetr_id
 from tallystick.services.database.tables.gateway import MESSAGES, State
 from tallystick.services.iso.messages.file_rejection import FileRejection
 from tallystick.services.iso.messages.message_ids import derive_message_key, get_uetr
@@ -21,14 +21,18 @@ from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.status.claims import (
+    NOT_INDEXED,
     Claimant,
     DeclaredFacts,
     MustClaim,
     apply_unpaid_resolution,
+    build_claim,
     check_erased_claim,
     choose_claim,
     find_claim,
     get_form,
+    list_copy_ids,
+    may_have_other_form,
     read_claim,
     verify_claim,
 )
@@ -123,28 +127,36 @@ class TransactionClaims:
         claims |= await self._submit_claims(unclaimed, claimants, declared)
         for row, message in payments:
             if isinstance(claim := claims.get(row.number), Claim):
-                claims[row.number] = verify_claim(claim, message, facts[row.number])
-        return claims | await self._refuse_other_forms(payments, claims, facts)
+                claims[row.number] = claim = verify_claim(claim, message, facts[row.number])
+            if claim and row.is_resolved_as_paid is False and may_have_other_form(claim, message):
+                claims[row.number] = await self._stop_all_forms(claim, message)
+        return claims
 
-    async def _refuse_other_forms(
-        self,
-        payments: Sequence[PaymentWithRow],
-        claims: Mapping[int, Claim | Verdict],
-        facts: Mapping[int, DeclaredFacts],
-    ) -> dict[int, Claim | Verdict]:
-        """Return the claims of the messages that are resolved as not paid, once their forms without
-        a UETR can no longer be paid.
+    async def _stop_all_forms(self, claim: Claim | Verdict, message: Message) -> Claim | Verdict:
+        """Return the claim of a message that is resolved as not paid, or PDNG while another form of
+        it can be paid.
         """
-        results: dict[int, Claim | Verdict] = {}
-        for row, message in payments:
-            if row.is_resolved_as_paid is not False or row.number not in claims:
-                continue
-            result = apply_unpaid_resolution(claims[row.number], message, facts[row.number].derived)
-            while isinstance(result, Refusal):  # the winner is never `Unused`, so this runs once
-                (winner,) = (await self.refusals.reserve_unused_ids([result])).values()
-                result = apply_unpaid_resolution(claims[row.number], message, winner)
-            results[row.number] = result
-        return results
+        derived_uetr = derive_transaction_uetr(message.content) or ""
+        claim = await self._stop_form(claim, message, derive_payment_id(message.name, derived_uetr))
+        if not lacks_uetr(message):
+            return claim
+        # Read the store only now, so that a message which it omits will find that id used.
+        others, is_indexed = await self.database.read(read_other_forms, self.vault, [message])
+        other_claims = [build_claim(other) for _, other in others]
+        for first_id in list_copy_ids(message, [claim, *other_claims]):
+            claim = await self._stop_form(claim, message, first_id)
+        return claim if is_indexed else NOT_INDEXED
+
+    async def _stop_form(
+        self, claim: Claim | Verdict, message: Message, first_id: bytes
+    ) -> Claim | Verdict:
+        lookups = await self.duplicate_check.look_up(list_attempt_ids(first_id))
+        while isinstance(
+            step := apply_unpaid_resolution(claim, message, first_id, lookups), Refusal
+        ):
+            # The result is neither `Unused` nor `Foreign`, so no attempt is visited twice.
+            lookups |= await self.refusals.reserve_unused_ids([step], self.wallet.account)
+        return step
 
     async def _hold_erased_copies(self, payments: Sequence[PaymentWithRow]) -> dict[int, Verdict]:
         """Return PDNG for each payment that may repeat an erased one which made no claim."""
@@ -170,7 +182,7 @@ class TransactionClaims:
         is_first_attempt = row.key == derive_message_key(message)
         return DeclaredFacts(
             declared,
-            claim=lookups[claim_id] if self.forms.history else Unused(),
+            claim=lookups.get(claim_id, Unused()),
             own=lookups[row.key],
             derived=lookups[derive_payment_id(message.name, derived_uetr)],
             has_other_form=has_other_form,

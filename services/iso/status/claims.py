@@ -10,41 +10,48 @@ and makes the claim for the one that may have proceeded. A change of the declare
 that agreement, so the owner of a claim also passes `verify_claim`.
 
 A lost claim can become readable again, when a gap in the books is filled. Before the gateway
-rejects a message on an operator's word, it therefore uses up the id that the message has without a
-UETR (`apply_unpaid_resolution`). That id stops both forms.
+rejects a message on an operator's word, it therefore uses up the ids under which either form can
+still be paid (`apply_unpaid_resolution`). The id without a UETR comes first, because `verify_claim`
+then also stops a message with a UETR that arrives later.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
+from tallystick.common.errors import require_present
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids, parse_uetr_id
 from tallystick.services.iso.messages.header_totals import list_equivalent_messages
-from tallystick.services.iso.messages.message_ids import deduplication_hash, get_uetr
+from tallystick.services.iso.messages.message_ids import (
+    deduplication_hash,
+    get_uetr,
+)
 from tallystick.services.iso.messages.payment_status import DUPLICATE_UETR, PENDING, Verdict
 from tallystick.services.iso.messages.transaction_ids import (
     derive_transaction_uetr,
     lacks_uetr,
     remove_uetr_element,
 )
-from tallystick.services.iso.status.comparison import RESOLVED_AS_UNPAID, get_id_status, has_failed
+from tallystick.services.iso.status.attempts import may_have_next_attempt
+from tallystick.services.iso.status.comparison import RESOLVED_AS_UNPAID, get_id_status
 from tallystick.services.iso.status.lookups import (
     Foreign,
     Lookup,
-    PaymentUse,
+    Lookups,
     Remembered,
     Unavailable,
     Unknown,
     Unused,
     get_note,
+    is_settled_payment,
     is_undecided,
 )
 from tallystick.services.iso.status.markers import Claim, Refusal, TransactionClaim
 
 _HASH_BYTES: Final = 12
-_NOT_INDEXED: Final = Verdict(PENDING, None, "The gateway is still indexing its stored messages.")
+NOT_INDEXED: Final = Verdict(PENDING, None, "The gateway is still indexing its stored messages.")
 _UETR_REQUIRED: Final = Verdict(
     PENDING,
     None,
@@ -127,7 +134,7 @@ def find_claim(
     """Return the claim on a message's `TxId`, None if it needs none, or PDNG if it must wait."""
     derived_uetr = derive_transaction_uetr(message.content) or ""
     if lacks_uetr(message) and not is_store_indexed:
-        return _NOT_INDEXED
+        return NOT_INDEXED
     if declared is None:
         return MustClaim()
     if _is_possible_use(declared.claim):
@@ -176,26 +183,44 @@ def verify_claim(claim: Claim, message: Message, declared: DeclaredFacts) -> Cla
     return _CLAIM_OUTDATED if is_undeclared and may_be_inherited else claim
 
 
+def may_have_other_form(claim: Claim | Verdict, message: Message) -> bool:
+    """Return whether a message's claim is lost, or shows that it is a copy."""
+    if isinstance(claim, Verdict):
+        return claim.is_unverifiable
+    return classify_claim(claim, message) is Standing.COPY
+
+
+def list_copy_ids(message: Message, claims: Iterable[Claim | Verdict]) -> list[bytes]:
+    """Return the first ids of the claims' payments that only add or drop this message's UETR."""
+    uetrs = {
+        claim.uetr
+        for claim in claims
+        if isinstance(claim, Claim) and classify_claim(claim, message) is Standing.COPY
+    }
+    return [derive_payment_id(message.name, uetr) for uetr in sorted(uetrs)]
+
+
 def apply_unpaid_resolution(
-    claim: Claim | Verdict, message: Message, derived: Lookup
+    claim: Claim | Verdict, message: Message, first_id: bytes, lookups: Lookups
 ) -> Claim | Verdict | Refusal:
     """Return the claim for a message that an operator has resolved as not paid, or the marker that
-    must first use up the id of its form without a UETR. `derived` is the lookup of that id.
+    must first stop one of its forms.
+
+    `first_id` is the id of that form's first attempt, and `lookups` has all its attempts.
     """
-    if isinstance(claim, Verdict):
-        may_be_copy = claim.is_unverifiable
-    else:
-        may_be_copy = classify_claim(claim, message) is Standing.COPY
-    if lacks_uetr(message) or not may_be_copy:
+    if not may_have_other_form(claim, message):
         return claim
-    derived_uetr = derive_transaction_uetr(message.content) or ""
-    if isinstance(derived, Unused):
-        id_ = derive_payment_id(message.name, derived_uetr)
-        return Refusal(id_, RESOLVED_AS_UNPAID.reason or "")
-    if is_undecided(derived):
-        return get_id_status(derived)
-    if isinstance(claim, Verdict) and isinstance(derived, PaymentUse) and not has_failed(derived):
-        return Claim(derived_uetr, b"")  # the ledger's evidence outweighs the resolution
+    uetr = require_present(parse_uetr_id(first_id), "a form has no ledger id").uetr
+    for id_ in list_attempt_ids(first_id):
+        lookup = lookups[id_]
+        if is_undecided(lookup):
+            return get_id_status(lookup)
+        if not _is_possible_use(lookup):
+            return Refusal(id_, RESOLVED_AS_UNPAID.reason or "")
+        if is_settled_payment(lookup) and isinstance(claim, Verdict) and uetr != get_uetr(message):
+            return Claim(uetr, b"")  # the ledger's evidence outweighs the resolution
+        if not may_have_next_attempt(lookup):
+            break
     return claim
 
 
@@ -241,6 +266,8 @@ def may_bypass_claim(
     """
     if not isinstance(claim, Claim) or claim.uetr == get_uetr(message):
         return False
+    if not claim.content_hash:  # it is inferred from a use of the other id, which may be recent
+        return True
     return get_form(message) in declared_forms or "" in declared_forms
 
 

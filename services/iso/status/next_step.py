@@ -78,8 +78,8 @@ class Facts:
     original: Evidence | None = None
     """For a copy, the evidence about the id of its other form."""
     may_bypass_claim: bool = False
-    """Whether the claim names another id, and the message's form has been declared. Its payment
-    may then have been signed before that claim was made.
+    """Whether the claim names another id, but the payment may have been signed before that claim
+    applied.
     """
     obstacle: Verdict | PeerConflict | None = None
     """Why the message cannot be paid now, such as a missing approval or an unknown payee."""

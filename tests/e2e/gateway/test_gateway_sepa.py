@@ -183,6 +183,23 @@ async def test_claim_that_is_found_again_does_not_pay_a_refunded_payment(
     assert await fetch_payee_balance(net) == before
 
 
+async def test_later_attempt_that_is_found_again_does_not_pay_a_refunded_payment(
+    net, new_gateway_dir, no_wait, txid, uetr, monkeypatch
+):
+    derived_uetr = derive_transaction_uetr(parse_single_message(sepa_payment(txid)).content)
+    first_id, before = derive_payment_id("pacs.008", derived_uetr), await fetch_payee_balance(net)
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(sepa_payment(txid, offset=-1)) == ["RJCT TM01"]
+    lost_ids = first_id, markers.TransactionClaim.derive_id(derived_uetr)
+    replace_lookups(monkeypatch, lookups := dict.fromkeys(lost_ids, Remembered(False, "")))
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(sepa_payment(txid), sepa_payment(txid, uetr)) == ["PDNG", "PDNG"]
+        assert "RJCT MS03" in await hub.resolve(uetr, is_paid=False)
+        lookups.clear()  # the gap is filled
+        assert await hub.process_messages() + await hub.process_messages() == ["RJCT MS03"]
+    assert await fetch_payee_balance(net) == before
+
+
 async def test_running_instance_follows_a_change_and_the_new_form_waits(
     net, new_gateway_dir, no_wait, claims, txid, uetr
 ):

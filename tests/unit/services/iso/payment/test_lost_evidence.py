@@ -5,13 +5,19 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from tallystick.network.proofs.uetr_ids import derive_attempt_id
+from tallystick.network.proofs.uetr_ids import (
+    derive_attempt_id,
+    derive_payment_id,
+    list_attempt_ids,
+)
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.inquiries.stored_statuses import StoredStatuses
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.messages.payment_status import Verdict, ledger_rejection_status
+from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr
 from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
+from tallystick.services.iso.status.attempts import find_other_form_objection
 from tallystick.services.iso.status.claims import Standing, apply_unpaid_resolution, classify_claim
 from tallystick.services.iso.status.comparison import (
     NEITHER_PAID,
@@ -22,6 +28,7 @@ from tallystick.services.iso.status.comparison import (
     compare_message,
 )
 from tallystick.services.iso.status.lookups import (
+    Foreign,
     MarkerUse,
     PaymentUse,
     Remembered,
@@ -38,6 +45,7 @@ MESSAGE = parse_single_message(
     sample_document("pacs.008.001.08").replace("<UETR>", "<TxId>T-1</TxId><UETR>")
 )
 KEY = derive_message_key(MESSAGE)
+DERIVED_ID = derive_payment_id(MESSAGE.name, derive_transaction_uetr(MESSAGE.content))
 DUPLICATE = MarkerUse(Refusal(KEY, "AM05").note)
 LOST, MISSED_DATE = Remembered(False, ""), Verdict("RJCT", "ED05")
 LOST_CLAIM = Verdict("PDNG", is_unverifiable=True)
@@ -120,14 +128,47 @@ def test_status_request_for_a_duplicate_is_final_only_with_evidence(
     assert (result.match, result.verdict.status, result.verdict.reason) == (match, status, reason)
 
 
+def resolve_as_unpaid(*attempts):
+    """Apply the resolution to the form without a UETR. Its further attempts are unused."""
+    ids = list_attempt_ids(DERIVED_ID)
+    lookups = dict.fromkeys(ids, Unused()) | dict(zip(ids, attempts, strict=False))
+    return apply_unpaid_resolution(LOST_CLAIM, MESSAGE, DERIVED_ID, lookups)
+
+
+@pytest.mark.parametrize(
+    ("attempts", "number"),
+    [([], 1), ([Foreign(b"", (LOST,))], 1), ([LOST], 2), ([PaymentUse(MISSED_DATE), LOST], 3)],
+)
+def test_resolution_uses_up_the_attempt_that_can_still_be_paid(attempts, number):
+    assert resolve_as_unpaid(*attempts) == Refusal(derive_attempt_id(DERIVED_ID, number), "MS03")
+
+
+@pytest.mark.parametrize(
+    ("number", "lookup", "is_signed", "objection"),
+    [
+        (1, Unused(), False, ""),
+        (1, Unused(), True, "may still settle"),
+        (1, Remembered(True, ""), True, ""),
+        (2, LOST, False, ""),
+        (2, Remembered(True, ""), False, "use --paid"),
+    ],
+)
+def test_operator_cannot_deny_a_payment_that_its_other_form_may_make(
+    number, lookup, is_signed, objection
+):
+    text = find_other_form_objection(derive_attempt_id(DERIVED_ID, number), lookup, is_signed)
+    assert objection in text
+    assert bool(text) == bool(objection)
+
+
 @pytest.mark.parametrize("derived", [Unavailable("timed out"), PaymentUse(Verdict("PDNG"))])
 def test_resolution_waits_while_the_form_without_a_uetr_may_settle(derived):
-    status = apply_unpaid_resolution(LOST_CLAIM, MESSAGE, derived)
+    status = resolve_as_unpaid(derived)
     assert (status.status, status.is_unverifiable) == ("PDNG", False)
 
 
 def test_resolution_does_not_hide_that_the_form_without_a_uetr_has_settled():
-    claim = apply_unpaid_resolution(LOST_CLAIM, MESSAGE, PaymentUse(Settlement(1, "")))
+    claim = resolve_as_unpaid(PaymentUse(Settlement(1, "")))
     assert classify_claim(claim, MESSAGE) is Standing.POSSIBLE_COPY
 
 
