@@ -55,13 +55,12 @@ from tallystick.services.iso.messages.transaction_ids import derive_transaction_
 from tallystick.services.iso.payment.transaction_claims import read_other_forms
 from tallystick.services.iso.reports.payment_trace import PaymentTrace, load_traces
 from tallystick.services.iso.status.attempts import (
-    find_other_form_objection,
     find_unpaid_objection,
     may_have_next_attempt,
 )
 from tallystick.services.iso.status.claims import build_claim, list_copy_ids
 from tallystick.services.iso.status.comparison import has_failed
-from tallystick.services.iso.status.lookups import Lookups
+from tallystick.services.iso.status.lookups import Lookups, Unused, is_undecided
 from tallystick.services.iso.status.markers import TransactionClaim
 from tallystick.services.iso.store.message_numbers import get_row_number
 from tallystick.services.iso.store.message_store import (
@@ -206,8 +205,8 @@ class GatewayAdmin:
 
         Raises:
             Refused: There is not exactly one such message, another one is resolved as paid, or it
-                is said to be unpaid although a later attempt or its other form may settle or have
-                settled.
+                is said to be unpaid although a later attempt may settle or have settled, or its
+                other form may settle.
         """
         await self._prepare_store()
         ids = _parse_payment_ids(payment)
@@ -245,9 +244,7 @@ class GatewayAdmin:
             )
 
     async def _check_other_form(self, row: MessageRow) -> None:
-        """Raise `Refused` if a message that adds or drops this one's UETR is in flight, or has
-        settled as a later attempt.
-        """
+        """Raise `Refused` if a message that adds or drops this one's UETR may settle."""
         with closing(open_vault(self.config, self.settings.books)) as vault:
             message = next((message for _, message in decrypt_intact_rows(vault, [row])), None)
             if message is None or not (uetr := derive_transaction_uetr(message.content)):
@@ -255,17 +252,20 @@ class GatewayAdmin:
             others, is_indexed = await self.books.database.read(read_other_forms, vault, [message])
         if not is_indexed:
             raise bad_field_error("the gateway is still indexing its messages; try again later")
-        first_ids = [derive_payment_id(message.name, uetr)]
+        first_ids: list[bytes] = [derive_payment_id(message.name, uetr)]
         if lacks_uetr(message):
             first_ids = list_copy_ids(message, (build_claim(other) for _, other in others))
         ids = [id_ for first_id in first_ids for id_ in list_attempt_ids(first_id)]
         await self._check_lost_attempts([*ids, TransactionClaim.derive_id(uetr)])
         stored = await self.books.database.read(find_messages, ids)
-        signed_ids = {id_ for id_, other in stored.items() if other.state is State.SIGNED}
+        # The gateway stops an unsigned form when it processes this message, unless that has ended.
+        states = {State.SIGNED, State.RELEASED} if row.state is State.ENDED else {State.SIGNED}
+        open_ids = {id_ for id_, other in stored.items() if other.state in states}
         for id_, lookup in (await self._look_up_ids(ids)).items():
-            if objection := find_other_form_objection(id_, lookup, id_ in signed_ids):
+            if is_undecided(lookup) or (id_ in open_ids and isinstance(lookup, Unused)):
                 raise bad_field_error(
-                    f"cannot resolve the message as not paid, because {objection}"
+                    "cannot resolve the message as not paid, because another payment with its TxId "
+                    "may still settle; wait for that payment's outcome, or resolve it first"
                 )
 
     async def _check_attempts(self, id_: bytes) -> tuple[bool, str]:

@@ -104,13 +104,12 @@ class PaymentFinder:
         payment = await self._find_by_uetr(original, uetr)
         message: Message | None = None
         claim: Claim | Verdict | None = None
-        if payment and payment.row:
-            message = None if payment.row.signed else await self.reads.messages.get(payment.row)
-            if message is None:
-                return payment
+        if payment and payment.row and not payment.row.signed:
+            message = await self.reads.messages.get(payment.row)
+        if payment and payment.row and message:
             derived_uetr = derive_transaction_uetr(message.content)
             claim = await self.reads.own_claims.get(payment.row)
-        elif derived_uetr and not (payment and payment.verdict.is_final):
+        elif derived_uetr and not (payment and _is_conclusive(payment, uetr == derived_uetr)):
             claim = await self.reads.claims.get(derived_uetr)
             if claim is None and payment is None:  # a payment in a declared form has no claim
                 if uetr != derived_uetr and {"txid", ""}.intersection(self.forms.history):
@@ -221,3 +220,13 @@ class PaymentFinder:
             if status := find_inquiry_status(verdict, lookup, row.is_resolved_as_paid):
                 return FoundPayment(row.key, status, None, duplicate=row)
         return FoundPayment(row.key, verdict, row)
+
+
+def _is_conclusive(payment: FoundPayment, has_derived_id: bool) -> bool:
+    """Return whether a payment whose message is not read has its status whatever the claim says.
+
+    A marker on the id without a UETR does not show that the form with a UETR is unpaid.
+    """
+    if has_derived_id and payment.verdict.is_from_marker:
+        return False
+    return payment.row is not None or payment.verdict.is_final

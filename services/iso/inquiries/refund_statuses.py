@@ -15,7 +15,13 @@ from tallystick.services.iso.inquiries.payment_finder import (
     PaymentFinder,
 )
 from tallystick.services.iso.inquiries.stored_statuses import LEDGER_UNAVAILABLE
-from tallystick.services.iso.messages.payment_status import COVERED, PENDING, RECALLED, Verdict
+from tallystick.services.iso.messages.payment_status import (
+    COVERED,
+    PENDING,
+    RECALLED,
+    SETTLED,
+    Verdict,
+)
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.status.comparison import (
@@ -66,6 +72,9 @@ class RefundStatuses:
         verdict = compare_message(Referral(None, row.is_resolved_as_paid)).verdict
         if not implies_refund(verdict):
             return verdict
+        reported = await self.finder.reads.final_statuses.get(row)
+        if reported and reported.status == SETTLED:  # its other form settled after the resolution
+            return reported
         lookups = await self.refusals.reject_unused_ids({row.key: verdict})
         if not has_failed(lookups[row.key]):
             return LEDGER_UNAVAILABLE

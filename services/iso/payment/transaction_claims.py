@@ -104,10 +104,10 @@ class TransactionClaims:
         lookups = {**lookups, **await self.duplicate_check.look_up(list(ids - lookups.keys()))}
         contested_ids = {_derive_claim_id(message, row.key) for row, message in rivals}
         claims: dict[int, Claim | Verdict] = {**await self._hold_erased_copies(payments)}
-        payments = [item for item in payments if item[0].number not in claims]
+        unheld = [item for item in payments if item[0].number not in claims]
         facts: dict[int, DeclaredFacts] = {}
         unclaimed = []
-        for payment in payments:
+        for payment in unheld:
             row, message = payment
             id_ = _derive_claim_id(message, row.key)
             facts[row.number] = self._build_facts(payment, declared, lookups, id_ in contested_ids)

@@ -8,7 +8,7 @@ from datetime import date
 from typing import Final
 
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.proofs.uetr_ids import derive_attempt_id, list_attempt_ids, next_attempt_id
+from tallystick.network.proofs.uetr_ids import list_attempt_ids, next_attempt_id
 from tallystick.services.iso.messages.execution_dates import value_date
 from tallystick.services.iso.messages.message_ids import derive_message_key, get_uetr
 from tallystick.services.iso.messages.payment_status import PENDING, Verdict
@@ -27,7 +27,6 @@ from tallystick.services.iso.status.lookups import (
     Unavailable,
     Unused,
     get_note,
-    is_undecided,
 )
 from tallystick.services.iso.status.markers import MissedDate
 
@@ -123,20 +122,6 @@ def find_unpaid_objection(later_attempts: Iterable[Lookup], has_open_message: bo
         if not (isinstance(lookup, Unused) or has_failed(lookup)):
             return "a later attempt has settled or is pending; once it has settled, use --paid"
     return "a later attempt is being paid; wait for its outcome" if has_open_message else ""
-
-
-def find_other_form_objection(id_: bytes, lookup: Lookup, is_signed: bool) -> str:
-    """Return why an operator cannot resolve a message as not paid, given an attempt of the form
-    that adds or drops its UETR, or an empty string.
-
-    A first attempt that has settled is no objection, because the gateway compares it itself.
-    """
-    if is_undecided(lookup) or (is_signed and isinstance(lookup, Unused)):
-        return "another payment with its TxId may still settle; wait for that payment's outcome"
-    has_settled = not (isinstance(lookup, Unused | Foreign) or has_failed(lookup))
-    if has_settled and id_ != derive_attempt_id(id_, 1):
-        return "a later attempt with its TxId has settled; use --paid"
-    return ""
 
 
 def may_have_next_attempt(lookup: Lookup) -> bool:

@@ -200,6 +200,38 @@ async def test_later_attempt_that_is_found_again_does_not_pay_a_refunded_payment
     assert await fetch_payee_balance(net) == before
 
 
+async def test_form_that_settles_after_the_resolution_is_never_reported_as_rejected(
+    net, new_gateway_dir, no_wait, txid, uetr, monkeypatch
+):
+    derived_uetr = derive_transaction_uetr(parse_single_message(sepa_payment(txid)).content)
+    folder, request = new_gateway_dir(), sepa_about(STATUS, txid)
+    async with run_gateway(folder) as hub:
+        assert await hub.answers(sepa_payment(txid, uetr)) == ["ACSC"]
+    lookups = {markers.TransactionClaim.derive_id(derived_uetr): Remembered(False, "")}
+    replace_lookups(monkeypatch, lookups)
+    async with run_gateway(folder, safe_refunds=True) as hub:
+        assert await hub.answers(sepa_payment(txid)) == ["PDNG"]
+        assert await hub.resolve(derived_uetr, is_paid=False) == ["ACSC"]
+        lookups.clear()  # the gap is filled
+        assert await hub.answers(request) == ["ACSC"]
+    async with run_gateway(new_gateway_dir()) as hub:  # the store is lost
+        assert await hub.answers(request) == ["PDNG"]
+
+
+async def test_duplicate_cannot_be_resolved_while_its_copy_is_open(
+    net, new_gateway_dir, no_wait, txid, uetr, monkeypatch
+):
+    derived_uetr = derive_transaction_uetr(parse_single_message(sepa_payment(txid)).content)
+    owner = sepa_payment(txid, str(uuid.uuid4())).replace("Boulangerie", "Boucherie")
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(owner) == ["ACSC"]
+        monkeypatch.setattr(DirectoryRouter, "resolve_routes", postpone_routing)
+        assert await hub.answers(sepa_payment(txid, uetr)) == ["PDNG"]
+        assert "RJCT AM05" in await hub.answers(sepa_payment(txid))
+        with pytest.raises(Refused, match="its TxId may still settle"):
+            await hub.resolve(derived_uetr, is_paid=False)
+
+
 async def test_running_instance_follows_a_change_and_the_new_form_waits(
     net, new_gateway_dir, no_wait, claims, txid, uetr
 ):

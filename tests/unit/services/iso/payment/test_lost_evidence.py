@@ -17,7 +17,6 @@ from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.messages.payment_status import Verdict, ledger_rejection_status
 from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr
 from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
-from tallystick.services.iso.status.attempts import find_other_form_objection
 from tallystick.services.iso.status.claims import Standing, apply_unpaid_resolution, classify_claim
 from tallystick.services.iso.status.comparison import (
     NEITHER_PAID,
@@ -141,24 +140,6 @@ def resolve_as_unpaid(*attempts):
 )
 def test_resolution_uses_up_the_attempt_that_can_still_be_paid(attempts, number):
     assert resolve_as_unpaid(*attempts) == Refusal(derive_attempt_id(DERIVED_ID, number), "MS03")
-
-
-@pytest.mark.parametrize(
-    ("number", "lookup", "is_signed", "objection"),
-    [
-        (1, Unused(), False, ""),
-        (1, Unused(), True, "may still settle"),
-        (1, Remembered(True, ""), True, ""),
-        (2, LOST, False, ""),
-        (2, Remembered(True, ""), False, "use --paid"),
-    ],
-)
-def test_operator_cannot_deny_a_payment_that_its_other_form_may_make(
-    number, lookup, is_signed, objection
-):
-    text = find_other_form_objection(derive_attempt_id(DERIVED_ID, number), lookup, is_signed)
-    assert objection in text
-    assert bool(text) == bool(objection)
 
 
 @pytest.mark.parametrize("derived", [Unavailable("timed out"), PaymentUse(Verdict("PDNG"))])
