@@ -18,7 +18,7 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 PAGE = ROOT / "docs/operations/external-services.md"
 
 
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(2_400)  # the first run installs and builds the servers
 def test_payments_settle_during_each_service_outage(tmp_path: Path) -> None:
     report_file = tmp_path / "facts.json"
     command = [*forked_demo.COMMAND, "services", "--json", str(report_file)]
