@@ -261,7 +261,7 @@ def restore(
             *warnings,
         )
     lines = [
-        f"Restored the backup of {created_at}.",
+        f"Restored the {'keys in the ' if keys_only else ''}backup of {created_at}.",
         f"Records deleted again because of later erasures: {result.repaired.records:,}.",
     ]
     if result.screening.lists or result.screening.hits or result.screening.reopened:
