@@ -82,7 +82,7 @@ class FaultProxy:
                 runner.run(server.cleanup())
 
     async def _submit(self, request: web.Request) -> web.Response:
-        traffic, documents = self.traffic, salvage_messages([await request.read()])
+        traffic, documents = self.traffic, list(salvage_messages([await request.read()]))
         messages = [HubMessage(part.canonical.decode()) for part in documents if part.canonical]
         payment = next((message for message in messages if message.amount in traffic.faults), None)
         fault = traffic.faults.pop(payment.amount) if payment else None
@@ -96,6 +96,11 @@ class FaultProxy:
         elif fault and request.transport:
             request.transport.abort()
         traffic.sent += messages
+        traffic.refusals += [  # an invalid payment gets RJCT, and no HTTP error
+            f"the gateway refused an invalid {part.name}: {part.faults[0]}"
+            for part in documents
+            if part.faults
+        ]
         return response
 
     async def _send_conflict(self, request: web.Request, payment: HubMessage) -> web.Response:
