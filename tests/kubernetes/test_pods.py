@@ -21,7 +21,7 @@ from pathlib import Path
 
 import pytest
 
-from localnet import consortium, https_hub
+from localnet import ceremony, consortium, https_hub
 from localnet.consortium import Consortium
 from localnet.hub_messages import Order, render_transfer
 from localnet.production import BANK_A, BANK_B, CENTRAL_BANK, SERVICES_TOKEN, ProductionNetwork
@@ -260,7 +260,7 @@ def network(
     stack.callback(fork_server.close)
     monkeypatch.setattr(subprocess, "_fork_exec", fork_server.fork_exec)
     monkeypatch.setattr(subprocess, "_USE_POSIX_SPAWN", False)
-    for module in (founding, consortium, https_hub):
+    for module in (founding, ceremony, consortium, https_hub):
         monkeypatch.setattr(module, "HOST", ADDRESS)
     production = ProductionNetwork(Consortium(tmp_path / "network"))
     stack.callback(production.stop)
