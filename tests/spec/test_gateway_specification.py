@@ -47,6 +47,7 @@ def find_failure(*case: str) -> tuple[str, object]:
 def list_cases():
     """CI has every pair, `payment_id` and proof. The long run combines them with all faults."""
     yield "totals", "any", "both", "restore prune"
+    yield "totals", "any", "marker", "forget fill"
     yield "totals-txid", "txid", "marker", "restore forget"
     yield "copy", "any", "marker", "restore"
     yield "copy", "any", "marker", "forget fill"

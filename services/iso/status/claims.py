@@ -73,6 +73,10 @@ _CLAIM_OUTDATED: Final = Verdict(
     is_waiting=True,
     is_unverifiable=True,
 )
+_STOPPED: Final = replace(
+    RESOLVED_AS_UNPAID,
+    text="An operator has stopped the payments with this TxId. This id cannot be used again.",
+)
 _ORIGINAL_ERASED: Final = Verdict(
     PENDING,
     None,
@@ -162,10 +166,11 @@ def check_erased_claim(claim: Claim | Verdict | None, derived_uetr: str) -> Verd
 
 
 def verify_claim(claim: Claim, message: Message, declared: DeclaredFacts) -> Claim | Verdict:
-    """Return the claim that applies to a message, or PDNG if it may not rely on its own.
+    """Return the claim that applies to a message, PDNG if it may not rely on its own, or RJCT if a
+    resolution has stopped its `TxId` while the claim was lost.
 
     Around a change of `payment_id`, a claim can reach the ledger after the other form has proceeded
-    without one. The other form may also have been rejected while the claim was lost.
+    without one.
     """
     is_reused = classify_claim(claim, message) is Standing.REUSED
     if claim.uetr != get_uetr(message) or is_reused or _is_possible_use(declared.own):
@@ -174,6 +179,8 @@ def verify_claim(claim: Claim, message: Message, declared: DeclaredFacts) -> Cla
         is_refused_copy = get_id_status(declared.derived).reason == DUPLICATE_UETR
         if isinstance(declared.derived, Unavailable | Remembered):
             return get_id_status(declared.derived)
+        if Refusal.decode_note(get_note(declared.derived)) == RESOLVED_AS_UNPAID.reason:
+            return _STOPPED
         if _is_possible_use(declared.derived) and not is_refused_copy:
             return Claim(derive_transaction_uetr(message.content) or "", b"")
         if declared.is_changing:
@@ -266,8 +273,6 @@ def may_bypass_claim(
     """
     if not isinstance(claim, Claim) or claim.uetr == get_uetr(message):
         return False
-    if not claim.content_hash:  # it is inferred from a use of the other id, which may be recent
-        return True
     return get_form(message) in declared_forms or "" in declared_forms
 
 

@@ -74,12 +74,12 @@ class Facts:
     holder: Holder = Holder.SELF
     is_later_attempt: bool = False
     standing: Standing | Verdict = Standing.UNRELATED
-    """PDNG while a claim that the message needs is unknown."""
+    """PDNG while a claim that the message needs is unknown, or RJCT if its `TxId` is stopped."""
     original: Evidence | None = None
     """For a copy, the evidence about the id of its other form."""
     may_bypass_claim: bool = False
-    """Whether the claim names another id, but the payment may have been signed before that claim
-    applied.
+    """Whether the claim names another id, and the message's form has been declared. Its payment
+    may then have been signed before that claim was made.
     """
     obstacle: Verdict | PeerConflict | None = None
     """Why the message cannot be paid now, such as a missing approval or an unknown payee."""
@@ -152,7 +152,7 @@ def _decide_with_id(facts: Facts) -> Step:
         return Action.SIGN_AGAIN
     if facts.signature is not Signature.NONE and isinstance(evidence.lookup, Unused | Unknown):
         return Action.SUBMIT  # it expires before the ledger releases an id that was used since
-    if isinstance(facts.standing, Verdict):
+    if isinstance(facts.standing, Verdict) and not facts.standing.is_final:
         return Answer(facts.standing)
     is_unused = isinstance(evidence.lookup, Unused)
     if facts.original is not None:
@@ -160,7 +160,8 @@ def _decide_with_id(facts: Facts) -> Step:
     elif evidence.rival or not is_unused:
         verdict = compare_message(evidence).verdict
     else:
-        return _decide_new_payment(evidence, facts.obstacle)
+        obstacle = facts.standing if isinstance(facts.standing, Verdict) else facts.obstacle
+        return _decide_new_payment(evidence, obstacle)
     if is_unused and facts.may_bypass_claim and verdict.status == REJECTED:
         return Refuse(verdict)
     return Answer(verdict)
