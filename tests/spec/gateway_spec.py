@@ -628,8 +628,8 @@ class GatewayModel:
             yield state._replace(world=world._replace(forms=forms, is_changing=is_changing))
         elif fault == "fill":
             if lost := {item for item in world.ledger if item.source == "validators"}:
-                found = {item._replace(source="books") for item in lost}
-                yield state._replace(world=world._replace(ledger=world.ledger - lost | found))
+                filled = {item._replace(source="books") for item in lost}
+                yield state._replace(world=world._replace(ledger=world.ledger - lost | filled))
         elif world.ledger and not state.tasks:  # every transaction ends before blocks are pruned
             source = "books" if fault == "prune" else "validators"
             ledger = frozenset(item._replace(source=source) for item in world.ledger)
