@@ -90,7 +90,10 @@ class Campaign:
             self.traffic.count_tasks()
         self.traffic.rounds_max = math.inf  # in case no instant payment has met its deadline yet
         wait_until(self.traffic.has_sent_every_kind, "the hubs have stopped paying", 5 * TIMEOUT_S)
-        return self.traffic.finish(lambda: poll_wallets(self._review_hits, "the review fails"))
+        problems = self.traffic.finish(lambda: poll_wallets(self._review_hits, "the review fails"))
+        if problems:
+            print(self.sanctions.describe_stopped_payments(), flush=True)
+        return problems
 
     def _review_hits(self) -> bool:
         """Return True after one complete review. The audit reports any payment that it leaves."""
