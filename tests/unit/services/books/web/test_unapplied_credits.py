@@ -10,7 +10,12 @@ from sqlalchemy import delete, update
 from tallystick import LocalSigner
 from tallystick.deploy.bank.signing_setup import update_log
 from tallystick.network.proofs.uetr_ids import derive_payment_id
-from tallystick.services.compliance.cases.unlisted_hits import NO_MESSAGE, derive_hit_id
+from tallystick.services.compliance.cases.credit_legs import build_credits, read_credit_legs
+from tallystick.services.compliance.cases.unlisted_hits import (
+    NO_MESSAGE,
+    derive_hit_id,
+    hold_credit,
+)
 from tallystick.services.compliance.screening.hits import clear_hit, update_settings
 from tallystick.services.compliance.screening.policy import Settings
 from tallystick.services.compliance.screening.requests import (
@@ -229,6 +234,26 @@ def test_late_message_releases_its_credit_only_if_it_is_clear(gateway):
     assert (gateway.is_delivered(clean), gateway.read_blocked_minor(clean.raw)) == (True, 0)
     assert not gateway.is_delivered(listed)
     assert gateway.read_blocked_minor(listed.raw) == AMOUNT_MINOR
+
+
+def test_hit_that_opens_during_the_delivery_is_not_released_for_crediting_by_hand(gateway):
+    def hold_late(connection):
+        snapshot = gateway.harness.books.open_snapshot(connection)
+        is_credit = snapshot.tables.payments.c.position == position
+        legs = read_credit_legs(snapshot, ALDER, is_credit)
+        (credit,) = build_credits(snapshot, ALDER, legs, gateway.ledger.now_ms)
+        hold_credit(connection, gateway.vault, credit, NO_MESSAGE, "Found before the delivery.")
+
+    payment = gateway.receive("Henrike Aldous")
+    position = gateway.scenario.places["received"].position
+    assert gateway.is_delivered(payment)
+    gateway.run(gateway.database.write_durably(hold_late))
+    gateway.work()
+    assert gateway.read_blocked_minor(payment.raw) == AMOUNT_MINOR
+    pass_grace_period(gateway)
+    stopped = gateway.read_payment(f"Payment {payment.uetr}")
+    assert (stopped["state"], gateway.read_blocked_minor(payment.raw)) == ("released", 0)
+    assert "by hand" not in stopped["status"]
 
 
 def test_message_covers_only_the_payment_that_it_announces(gateway):
