@@ -58,7 +58,7 @@ _FREEZE_PENDING = (
 screening_app = command_group("Import sanctions lists, and check names against them.")
 
 Bank = Annotated[
-    str,
+    str | None,
     typer.Option(
         help="Your bank's name or number on the network. Not needed in a folder with bank.toml."
     ),
@@ -87,7 +87,7 @@ def import_(
         ),
     ],
     path: Annotated[Path, typer.Argument(help="The list's file, or the folder of OFAC's files.")],
-    bank: Bank = "",
+    bank: Bank = None,
     name: Annotated[
         str, typer.Option(help="The list to create or replace. Required for opensanctions.")
     ] = "",
@@ -126,7 +126,7 @@ def import_(
 
 @screening_app.command("embargo")
 def embargo(
-    bank: Bank = "",
+    bank: Bank = None,
     countries: Annotated[
         list[str] | None,
         typer.Argument(help="All embargoed countries, as ISO 3166 codes such as KP."),
@@ -148,7 +148,7 @@ def embargo(
 @screening_app.command("remove")
 def remove(
     name: Annotated[str, typer.Argument(help="The list's name, as shown by `status`.")],
-    bank: Bank = "",
+    bank: Bank = None,
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
 ) -> None:
@@ -161,7 +161,7 @@ def remove(
 def freeze(
     customer: Annotated[str, typer.Argument(help="The IBAN, or the account as BIC/NUMBER.")],
     reason: Annotated[str, typer.Option(help="Why the customer is frozen, for the case.")],
-    bank: Bank = "",
+    bank: Bank = None,
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
 ) -> None:
@@ -179,7 +179,7 @@ def freeze(
 
 @screening_app.command("status")
 def status(
-    bank: Bank = "",
+    bank: Bank = None,
     history: Annotated[bool, typer.Option("--history", help="Show earlier versions too.")] = False,
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
@@ -237,7 +237,7 @@ def _describe_activation(is_checked: bool, gaps: list[str]) -> str:
 @screening_app.command("check")
 def check(
     name: Annotated[list[str], typer.Argument(help="A name, or an identifier such as a BIC.")],
-    bank: Bank = "",
+    bank: Bank = None,
     threshold: Threshold = None,
     *,
     party_type: Annotated[str, typer.Option("--type", help="person or organization.")] = "",
@@ -296,7 +296,7 @@ def set_(
             "--dual-clearing/--no-dual-clearing", help="Whether two officers must clear a hit."
         ),
     ],
-    bank: Bank = "",
+    bank: Bank = None,
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
 ) -> None:
@@ -313,7 +313,7 @@ def set_(
 
 
 @screening_app.command("reopen")
-def reopen(bank: Bank = "", config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
+def reopen(bank: Bank = None, config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """Reopen all cleared hits after you have restored the database with other tools.
 
     No payment of any bank in this database is clear until its lists are imported again.
@@ -327,7 +327,7 @@ def reopen(bank: Bank = "", config: Config = DEFAULT_CONFIG, as_json: Json = Fal
 
 
 @screening_app.command("payments")
-def payments(bank: Bank = "", config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
+def payments(bank: Bank = None, config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """List the funds blocked by sanctions hits, with the commands to release or seize them."""
 
     async def read_blocked_amounts(
@@ -379,7 +379,7 @@ def evaluate(
 
 def _run_for_bank(
     config: Path,
-    bank: str,
+    bank: str | None,
     operation: Callable[[Books, int, FraudConfig], Awaitable[T]],
     consequence: str = "",
 ) -> T:
@@ -391,7 +391,7 @@ def _run_for_bank(
     if not bank and find_bank(config.resolve()) is None:  # the service may screen for several
         raise typer.BadParameter("required outside a bank's folder", param_hint="'--bank'")
     try:
-        return run_for_bank(load_config(config), bank, operation)
+        return run_for_bank(load_config(config), bank or "", operation)
     except (OSError, OperationalError) as error:
         fail(". ".join(filter(None, (format_error(error), consequence))))
 
