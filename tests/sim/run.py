@@ -469,7 +469,10 @@ class Simulation:
         """
         world = self.world
         # An observer may first ask each silent validator, and wait for its timeout.
-        for _ in range(2_000 + CATCH_UP_TIMEOUT_MS * ((world.plan.members - 1) // 3)):
+        catch_up_ms = 2_000 + CATCH_UP_TIMEOUT_MS * ((world.plan.members - 1) // 3)
+        start_height = max(core.ledger.height for core in self._voting_replicas())
+        # Nodes from which a malicious leader withholds its empty blocks follow in bursts.
+        for elapsed_ms in range(10 * catch_up_ms):
             heights = {core.ledger.height for core in self._voting_replicas()}
             heights |= {
                 host.core.ledger.height
@@ -478,6 +481,8 @@ class Simulation:
             }
             if len(heights) == 1:
                 return
+            if elapsed_ms >= catch_up_ms and min(heights) < start_height:
+                break
             world.run(world.now_ms + 1)
         raise Violation("I14", "honest nodes never stand at one height")
 
