@@ -54,10 +54,7 @@ from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
 from tallystick.services.iso.payment.transaction_claims import read_other_forms
 from tallystick.services.iso.reports.payment_trace import PaymentTrace, load_traces
-from tallystick.services.iso.status.attempts import (
-    find_unpaid_objection,
-    may_have_next_attempt,
-)
+from tallystick.services.iso.status.attempts import find_unpaid_objection, may_have_next_attempt
 from tallystick.services.iso.status.claims import build_claim, list_copy_ids
 from tallystick.services.iso.status.comparison import has_failed
 from tallystick.services.iso.status.lookups import Lookups, Unused, is_undecided

@@ -24,10 +24,7 @@ from tallystick.common.errors import require_present
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids, parse_uetr_id
 from tallystick.services.iso.messages.header_totals import list_equivalent_messages
-from tallystick.services.iso.messages.message_ids import (
-    deduplication_hash,
-    get_uetr,
-)
+from tallystick.services.iso.messages.message_ids import deduplication_hash, get_uetr
 from tallystick.services.iso.messages.payment_status import DUPLICATE_UETR, PENDING, Verdict
 from tallystick.services.iso.messages.transaction_ids import (
     derive_transaction_uetr,
