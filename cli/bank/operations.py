@@ -12,7 +12,7 @@ import typer
 from tallystick.cli.ledger.progress_output import ProgressDisplay
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import print_result
-from tallystick.cli.systemd.commands import Print, install_units, require_root
+from tallystick.cli.systemd.commands import Allow, Print, install_units, require_root
 from tallystick.wallet.core.display_text import escape_controls
 
 if TYPE_CHECKING:
@@ -67,6 +67,7 @@ def install(
             "--separate-users", help="Give the bank new system users if another bank shares them."
         ),
     ] = False,
+    allow: Allow = None,
 ) -> None:
     """Install your bank's services under systemd. Requires root.
 
@@ -85,7 +86,7 @@ def install(
     units = build_units(folder, name, Path("/"), with_node=with_node, instance=selected)
     if not only_print:
         check_not_running(folder, units, Path("/"), selected)
-    install_units(units, only_print, as_json, separate_users=separate_users)
+    install_units(units, only_print, as_json, separate_users=separate_users, allow=allow)
 
 
 def export_for_kubernetes(

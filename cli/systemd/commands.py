@@ -31,6 +31,14 @@ Print = Annotated[
     bool,
     typer.Option("--print", help="Print the unit without installing it. Does not require root."),
 ]
+Allow = Annotated[
+    list[Path] | None,
+    typer.Option(
+        "--allow",
+        metavar="PATH",
+        help="Confirm a new path in settings that a service could have changed. Repeatable.",
+    ),
+]
 Join = Annotated[
     bool | None,
     typer.Option(
@@ -68,6 +76,7 @@ def install_node(
     ] = None,
     only_print: Print = False,
     as_json: Json = False,
+    allow: Allow = None,
 ) -> None:
     """Install the node as a systemd service that runs as a dedicated, unprivileged user. Requires
     root.
@@ -92,11 +101,15 @@ def install_node(
         for build_task, folder in task_folders
         if folder and token
     ]
-    install_units([service, *tasks], only_print, as_json)
+    install_units([service, *tasks], only_print, as_json, allow=allow)
 
 
 def install_books(
-    config: BooksConfigFile, name: Name = "", only_print: Print = False, as_json: Json = False
+    config: BooksConfigFile,
+    name: Name = "",
+    only_print: Print = False,
+    as_json: Json = False,
+    allow: Allow = None,
 ) -> None:
     """Install the books service under systemd, as a user that cannot read a node's keys. Requires
     root.
@@ -106,7 +119,7 @@ def install_books(
 
     require_root(only_print)
     service = build_books_service(load_config(config), config, name)
-    install_units([_adopt_unit(service, name)], only_print, as_json)
+    install_units([_adopt_unit(service, name)], only_print, as_json, allow=allow)
 
 
 def install_web3(
@@ -116,6 +129,7 @@ def install_web3(
     name: Name = "",
     only_print: Print = False,
     as_json: Json = False,
+    allow: Allow = None,
 ) -> None:
     """Install the web3 server as a systemd service that runs as the books service's system user.
     Requires root."""
@@ -124,7 +138,7 @@ def install_web3(
 
     require_root(only_print)
     service = build_web3_service(load_config(config), config, name, host, port)
-    install_units([_adopt_unit(service, name)], only_print, as_json)
+    install_units([_adopt_unit(service, name)], only_print, as_json, allow=allow)
 
 
 def install_relay(
@@ -132,6 +146,7 @@ def install_relay(
     name: Name = "",
     only_print: Print = False,
     as_json: Json = False,
+    allow: Allow = None,
 ) -> None:
     """Install the relay as a systemd service that runs as the books service's system user. Requires
     root."""
@@ -140,7 +155,7 @@ def install_relay(
 
     require_root(only_print)
     service = build_relay_service(load_config(config), config, name)
-    install_units([_adopt_unit(service, name)], only_print, as_json)
+    install_units([_adopt_unit(service, name)], only_print, as_json, allow=allow)
 
 
 def install_reserve(
@@ -148,13 +163,16 @@ def install_reserve(
     name: Name = "",
     only_print: Print = False,
     as_json: Json = False,
+    allow: Allow = None,
 ) -> None:
     """Install the reserve service as a systemd service with its own system user. Requires root."""
     from tallystick.deploy.systemd.service_requirements import build_reserve_service
     from tallystick.services.reserve.config import load_config
 
     require_root(only_print)
-    install_units([build_reserve_service(load_config(config), config, name)], only_print, as_json)
+    install_units(
+        [build_reserve_service(load_config(config), config, name)], only_print, as_json, allow=allow
+    )
 
 
 def install_hub(
@@ -162,6 +180,7 @@ def install_hub(
     name: Name = "",
     only_print: Print = False,
     as_json: Json = False,
+    allow: Allow = None,
 ) -> None:
     """Install the ISO 20022 gateway as a systemd service that runs as the books service's system
     user. Requires root.
@@ -171,7 +190,7 @@ def install_hub(
 
     require_root(only_print)
     service = build_gateway_service(load_config(config), config, name)
-    install_units([_adopt_unit(service, name)], only_print, as_json)
+    install_units([_adopt_unit(service, name)], only_print, as_json, allow=allow)
 
 
 def install_fraud(
@@ -179,6 +198,7 @@ def install_fraud(
     name: Name = "",
     only_print: Print = False,
     as_json: Json = False,
+    allow: Allow = None,
 ) -> None:
     """Install the fraud service under systemd, as the books service's system user, with read-only
     access to the models. Requires root.
@@ -188,7 +208,7 @@ def install_fraud(
 
     require_root(only_print)
     service = build_fraud_service(load_config(config), config, name)
-    install_units([_adopt_unit(service, name)], only_print, as_json)
+    install_units([_adopt_unit(service, name)], only_print, as_json, allow=allow)
 
 
 def _adopt_unit(service: Service, name: str) -> Service:
@@ -206,7 +226,12 @@ def require_root(only_print: bool) -> None:
 
 
 def install_units(
-    services: Sequence[Service], only_print: bool, as_json: bool, *, separate_users: bool = False
+    services: Sequence[Service],
+    only_print: bool,
+    as_json: bool,
+    *,
+    separate_users: bool = False,
+    allow: Sequence[Path] | None = None,
 ) -> None:
     """Print the units, or install them and print the command that starts them."""
     from tallystick.deploy.systemd.installation import install_services
@@ -218,7 +243,8 @@ def install_units(
             texts += [service.text, service.timer_text] if service.schedule else [service.text]
         print_text("\n\n".join(text.rstrip() for text in texts))
         return
-    changes, errors, credential_warnings = install_services(services)
+    allowed = [path.absolute() for path in allow or ()]  # a service could redirect a symlink
+    changes, errors, credential_warnings = install_services(services, allowed)
     for warning in dict.fromkeys([*warnings, *credential_warnings]):
         typer.echo(f"warning: {warning}", err=True)
     units = [f"{service.unit}.timer" if service.schedule else service.unit for service in services]

@@ -1,6 +1,6 @@
 """Installs several services together, and checks that each can start as its own user."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -11,6 +11,7 @@ from tallystick.deploy.systemd.installer import (
     install_service,
     list_unreadable_credentials,
 )
+from tallystick.deploy.systemd.settings_trust import check_access_is_approved
 from tallystick.deploy.systemd.unit_files import Service
 
 
@@ -22,10 +23,14 @@ class Installation(NamedTuple):
     warnings: list[str]
 
 
-def install_services(services: Sequence[Service]) -> Installation:
-    """Install the services on this machine. All are checked before the first is changed."""
+def install_services(services: Sequence[Service], allowed: Collection[Path] = ()) -> Installation:
+    """Install the services on this machine. All are checked before the first is changed.
+
+    `allowed` lists the new paths that the operator has confirmed.
+    """
     for service in services:
         check_paths_visible(service)
+        check_access_is_approved(service, allowed, Path("/"))
         check_user_can_change(service)
     changes: list[str] = []
     errors: list[str] = []

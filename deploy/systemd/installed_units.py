@@ -21,6 +21,7 @@ class InstalledUnit:
     command: tuple[str, ...]
     """The command group and the command, such as `books run`."""
     config: Path
+    writable: tuple[Path, ...]
     hidden: tuple[Path, ...]
     """The paths that the unit's sandbox hides."""
     after: tuple[str, ...]
@@ -42,17 +43,21 @@ def _read_unit(path: Path) -> InstalledUnit:
     settings = dict(re.findall(r"(?m)^(\w+)=(.*)", text))
     environment = re.search(r"(?m)^User=.*\nEnvironment=(.*)", text)  # the rest is the template's
     words = shlex.split(settings["ExecStart"].replace("%%", "%").replace("$$", "$"))
-    hidden_words = shlex.split(settings.get("InaccessiblePaths", "").replace("%%", "%"))
     return InstalledUnit(
         name=path.stem,
         user=settings.get("User", "root"),
         command=tuple(words[1:3]),
         config=Path(words[words.index("--config") + 1]),
-        hidden=tuple(Path(word.removeprefix("-")) for word in hidden_words),
+        writable=_parse_paths(settings.get("ReadWritePaths", "")),
+        hidden=_parse_paths(settings.get("InaccessiblePaths", "")),
         after=tuple(re.findall(r"(\S+)\.service\b", settings.get("After", ""))),
         environment=environment[1] if environment else "",
         notifies_ready=settings.get("Type") == "notify",
     )
+
+
+def _parse_paths(setting: str) -> tuple[Path, ...]:
+    return tuple(Path(word.removeprefix("-")) for word in shlex.split(setting.replace("%%", "%")))
 
 
 def find_installed_unit(service: Service, root: Path) -> str | None:

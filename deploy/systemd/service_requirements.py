@@ -247,6 +247,7 @@ def build_relay_service(settings: RelayConfig, config: Path, name: str) -> Servi
         private=tuple(resolve_symlinks_safely(path) for path in secrets if path is not None),
         credentials=_list_url_files(books_settings, books_config),
         books_config=books_config,
+        books_paths=_list_books_paths(books_settings, books_config),
         other_settings=_list_issuers_files(books_settings),
         ports=(_parse_listen_port(settings.listen),),
         memory_mb=BOOKS_MEMORY_MB,
@@ -304,6 +305,7 @@ def build_gateway_service(settings: IsoConfig, config: Path, name: str) -> Servi
         uses_pkcs11=isinstance(settings.keystore, ExternalKey),
         credentials=_list_url_files(books_settings, books_config),
         books_config=books_config,
+        books_paths=_list_books_paths(books_settings, books_config),
         other_settings=_list_issuers_files(books_settings),
         ports=(_parse_listen_port(settings.listen),),
         memory_mb=BOOKS_MEMORY_MB,
@@ -356,6 +358,7 @@ def build_fraud_service(settings: "FraudConfig", config: Path, name: str) -> Ser
         uses_pkcs11=isinstance(settings.keystore, ExternalKey),
         credentials=_list_url_files(books_settings, books_config),
         books_config=books_config,
+        books_paths=_list_books_paths(books_settings, books_config),
         other_settings=_list_issuers_files(books_settings),
         ports=(_parse_listen_port(settings.listen),),
         memory_mb=FRAUD_MEMORY_MB,
@@ -413,6 +416,13 @@ def _build_run_command(kind: str, config: Path) -> tuple[str, ...]:
     have the same format as the log.
     """
     return find_executable(), kind, "run", "--json", "--config", str(config)
+
+
+def _list_books_paths(settings: BooksConfig, config: Path) -> tuple[Path, ...]:
+    """Return the paths in the books service's settings that another service may use."""
+    secrets = map(resolve_symlinks_safely, (settings.tls_key, settings.token))
+    folders = _list_books_writable_dirs(settings, config)
+    return *secrets, *folders, *_list_url_files(settings, config)
 
 
 def _list_books_writable_dirs(settings: BooksConfig, config: Path) -> tuple[Path, ...]:

@@ -65,13 +65,15 @@ class Service:
     """Files that only their owner and group may read. They may be absent."""
     books_config: Path | None = None
     """The settings of the books service whose database this service uses."""
+    books_paths: tuple[Path, ...] = ()
+    """The files and directories that `books_config` names."""
     other_settings: tuple[Path, ...] = ()
     """Further settings files that `install` reads. They may be absent."""
 
     @property
     def settings_files(self) -> tuple[Path, ...]:
-        """The files from which `install` derives the sandbox. A service that could rewrite them
-        could widen its own access, so they are read-only even inside a writable directory.
+        """The files from which `install` derives the sandbox. They are read-only even inside a
+        writable directory (see `deploy.systemd.settings_trust`).
         """
         paths = self.config, self.books_config, *self.other_settings
         return tuple(dict.fromkeys(filter(None, paths)))

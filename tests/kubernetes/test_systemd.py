@@ -177,6 +177,19 @@ def test_web3_server_runs_as_the_user_of_its_bank(banks) -> None:
     banks.run("systemctl start tallystick-web3; systemctl stop tallystick-web3")
 
 
+def test_install_asks_before_it_gives_away_a_file_that_writable_settings_name(banks) -> None:
+    config, secret = f"{HOME}/bank-b/books/books.toml", "/etc/tallystick/other.jwt"
+    install = f"tallystick web3 install --config {config} --name web3"
+    banks.run(f"install -m 600 /dev/null {secret}; cp -p {config} books.toml")
+    banks.run(f"sed -i 's#^tls_key = .*#tls_key = \"{secret}\"#' {config}")
+    assert f"--allow {secret}" in banks.run(f"! {install} 2>&1")
+    assert banks.run(f"stat -c %U {secret}") == "root"
+    banks.run(f"{install} --allow {secret}")
+    assert banks.run(f"stat -c %U {secret}") == "tallystick2-books"
+    banks.run(f"cp -p books.toml {config}; {install}; systemctl restart 'tallystick-bank-b-*'")
+    pay(banks)
+
+
 def test_fraud_service_loads_a_model_in_its_sandbox(banks) -> None:
     options = f"--config {HOME}/bank-b/fraud/fraud.toml --password-file password --json"
     train = "train --days 10 --people 150 --populations 1 --as carla-diaz -k carla.json"
