@@ -236,7 +236,7 @@ def test_late_message_releases_its_credit_only_if_it_is_clear(gateway):
     assert gateway.read_blocked_minor(listed.raw) == AMOUNT_MINOR
 
 
-def test_hit_that_opens_during_the_delivery_is_not_released_for_crediting_by_hand(gateway):
+def check_late_hit_is_released_normally(gateway):
     def hold_late(connection):
         snapshot = gateway.harness.books.open_snapshot(connection)
         is_credit = snapshot.tables.payments.c.position == position
@@ -254,6 +254,31 @@ def test_hit_that_opens_during_the_delivery_is_not_released_for_crediting_by_han
     stopped = gateway.read_payment(f"Payment {payment.uetr}")
     assert (stopped["state"], gateway.read_blocked_minor(payment.raw)) == ("released", 0)
     assert "by hand" not in stopped["status"]
+    return payment.raw
+
+
+def enforce_four_eyes(gateway):
+    write, screener = gateway.database.write_durably, gateway.bank.screening.screener
+    keys = {name: LocalSigner.generate().key for name in ("olga", "omar")}
+    pin = gateway.run(write(update_log, gateway.vault, ALDER, Settings(four_eyes=True), keys, ""))
+    screener.signatures._pins = {str(ALDER): pin}
+    gateway.run(screener.reload_lists())
+
+
+def test_hit_that_opens_during_the_delivery_is_not_released_for_crediting_by_hand(gateway):
+    check_late_hit_is_released_normally(gateway)
+
+
+def test_hit_that_opens_during_the_delivery_is_released_without_signatures(tmp_path):
+    with open_receiving_bank(tmp_path) as gateway:
+        gateway.run(gateway.search.start())
+        enforce_four_eyes(gateway)
+        raw = check_late_hit_is_released_normally(gateway)
+        signatures = gateway.bank.screening.screener.signatures
+        assert signatures._enforcing_banks == {ALDER}
+        gateway.run(signatures.undo_unsigned_decisions(gateway.database))
+        pass_grace_period(gateway)
+        assert gateway.read_blocked_minor(raw) == 0
 
 
 def test_message_covers_only_the_payment_that_it_announces(gateway):
@@ -309,12 +334,7 @@ def test_exempt_bank_needs_no_message_and_other_credits_get_only_a_case(tmp_path
 def test_gateway_clears_its_hit_without_signatures_only_with_a_message(tmp_path):
     with open_receiving_bank(tmp_path) as gateway:
         write, screener = gateway.database.write_durably, gateway.bank.screening.screener
-        keys = {name: LocalSigner.generate().key for name in ("olga", "omar")}
-        pin = gateway.run(
-            write(update_log, gateway.vault, ALDER, Settings(four_eyes=True), keys, "")
-        )
-        screener.signatures._pins = {str(ALDER): pin}
-        gateway.run(screener.reload_lists())
+        enforce_four_eyes(gateway)
         pay_ahead_of_message(gateway, late := gateway.announce("Henrike Aldous"))
         forged = pay_without_message(gateway)
         pass_grace_period(gateway)
