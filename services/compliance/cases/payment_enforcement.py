@@ -20,6 +20,7 @@ from tallystick.network.proofs.uetr_ids import derive_return_ids
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Restrict, Seize
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
+from tallystick.services.compliance.cases.credit_legs import match_messages, read_credit_legs
 from tallystick.services.compliance.cases.freezes import has_plain_freeze
 from tallystick.services.compliance.cases.unlisted_hits import NO_MESSAGE, derive_hit_id
 from tallystick.services.compliance.screening.hits import HitState
@@ -49,6 +50,7 @@ from tallystick.services.database.queries.restriction_lookup import (
 )
 from tallystick.services.database.queries.running_totals import fetch_running_totals
 from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.database.tables.ledger import Tables, id_suffix
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.database.visibility import Viewer
@@ -100,6 +102,10 @@ class Enforcement:
     blocked_minor: int
     seized_minor: int
     read_free_minor: Callable[[], int]
+    is_delivered: bool = False
+    """Whether a credit that was held for lacking its message has had that message delivered.
+    Only a snapshot with a vault can show that.
+    """
     is_returnable: bool = False
     """Whether the gateway can write a pacs.004 that identifies this payment."""
     needs_permission: bool = True
@@ -264,8 +270,10 @@ def _read_traces(
     placed_minor, blocked_minor, seized_minor = _read_blocks(snapshot, payment, position)
     hits = load_payment_hit_states(connection, payment)
     is_returnable = has_message = connection.scalar(request_query) is not None
+    is_delivered = False
     if derive_hit_id(NO_MESSAGE, payment.digest) in hits:
         is_returnable = has_unique_uetr(snapshot, payment)
+        is_delivered = _is_message_delivered(snapshot, payment)
     is_withdrawal = (
         payment.is_incoming
         and payment.account not in pooled_accounts
@@ -285,6 +293,7 @@ def _read_traces(
         was_pending=bool(wait_states) or (is_overtaken and not is_pooled),
         is_pooled=is_pooled,
         has_message=has_message,
+        is_delivered=is_delivered,
         is_returnable=is_returnable,
         placed_minor=placed_minor,
         blocked_minor=blocked_minor,
@@ -324,6 +333,23 @@ def has_unique_uetr(snapshot: ReadSnapshot, payment: StoppedPayment) -> bool:
     """Return whether the bank has received no other payment with this one's UETR."""
     rows = _load_outcomes(snapshot, snapshot.tables.payments.c.id_end == id_suffix(payment.payment))
     return [row.status for row in rows if row.payee_bank == payment.bank].count(Status.SETTLED) == 1
+
+
+def _is_message_delivered(snapshot: ReadSnapshot, payment: StoppedPayment) -> bool:
+    """Return whether the hub has the message that fits a credit, whose hit opened meanwhile."""
+    if snapshot.vault is None:
+        return False
+    is_payment = snapshot.tables.payments.c.digest_end == id_suffix(payment.digest)
+    terms = payment.payer, payment.payment, payment.account, payment.amount_minor
+    legs = [
+        leg
+        for leg in read_credit_legs(snapshot, payment.bank, is_payment)
+        if (leg.payer, leg.id, leg.payee, leg.amount_minor) == terms
+    ]
+    matches = match_messages(snapshot, snapshot.vault, legs)
+    keys = [leg.message_key for leg, message in matches if message is not None]
+    query = select(PASSED.c.key).where(PASSED.c.key.in_(keys), PASSED.c.delivered_ms.is_not(None))
+    return snapshot.connection.scalar(query) is not None
 
 
 def was_released_manually(snapshot: ReadSnapshot, payment: StoppedPayment) -> bool:

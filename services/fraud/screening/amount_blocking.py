@@ -5,6 +5,7 @@ A payment's state changes only after the ledger has done its part, so any step c
 """
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from sqlalchemy import Connection, case, select, update
@@ -78,6 +79,7 @@ class AmountBlocking:
     ) -> None:
         """`build_restriction` returns what blocks a payment's amount or, with False, lifts that."""
         self._books, self._signatures = screener.books, screener.signatures
+        self._vault = screener.vault
         self._build_restriction = build_restriction
         self._submit = submit
         self._clock_ms = clock_ms
@@ -147,7 +149,7 @@ class AmountBlocking:
         is_due = STOPPED.c.due_ms <= now_ms, STOPPED.c.bank == bank, ~is_pending.exists()
         plans = []
         payments = load_stopped_payments(snapshot.connection, *is_due, limit=BATCH_SIZE)
-        for enforcement in read_enforcements(snapshot, payments):
+        for enforcement in read_enforcements(replace(snapshot, vault=self._vault), payments):
             payment = enforcement.payment
             plan = _plan_incoming if payment.is_incoming else _plan_outgoing
             is_signed = self._signatures.is_payment_signed(snapshot.connection, enforcement)
@@ -297,7 +299,7 @@ def _plan_release(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
     if enforcement.has_message and not _is_screened(snapshot.connection, payment):
         return _Step(rechecks=True)
     is_unapplied = derive_hit_id(NO_MESSAGE, payment.digest) in enforcement.hits
-    is_manual = is_unapplied and not enforcement.has_message
+    is_manual = is_unapplied and not (enforcement.has_message or enforcement.is_delivered)
     if is_manual and (step := _plan_block(enforcement)).blocks and not payment.refusal:
         return step  # only its lift can record the release on the ledger
     is_manual = is_manual or bool(payment.is_manual) or was_released_manually(snapshot, payment)

@@ -127,7 +127,8 @@ class SignatureCheck:
         payment, states = enforcement.payment, dict(enforcement.hits)
         if payment.state in FINAL_STATES:
             return True
-        if enforcement.has_message:  # the gateway clears this hit, and the message is screened
+        # The gateway clears this hit, and the message is screened.
+        if enforcement.has_message or enforcement.is_delivered:
             states.pop(derive_hit_id(NO_MESSAGE, payment.digest), None)
         for release in releases.list_payment_releases(payment):
             policy = self._read_policy(connection, payment.bank)

@@ -12,7 +12,7 @@ memory, which is valid only for the database server on which it started.
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
@@ -48,7 +48,6 @@ from tallystick.services.database.tables.interbank import CHECKED_POSITION, HUB_
 from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.database.tables.screening import BLOCKED, HITS
 from tallystick.services.iso.delivery.sender import InterbankSender
-from tallystick.services.iso.screening.delivery_gate import DeliveryGate
 from tallystick.services.iso.screening.unapplied_credits import (
     derive_received_key,
     select_without_message,
@@ -193,9 +192,9 @@ class LostMessages:
             message.needs_case &= leg.position not in overdue_positions
             if not message.needs_case and message.retry_ms is None:
                 del self._missing[leg]
-        resolved, unresolved = await books.run_query(self._check_open_hits)
-        if resolved:
-            await books.database.write_durably(self._clear_open_hits, resolved)
+        hit_ids, unresolved = await books.run_query(self._check_open_hits)
+        if hit_ids:
+            await books.database.write_durably(self._clear_open_hits, hit_ids)
         if self._sender and now_ms - self._retried_ms >= CASE_RETRY_MS:
             self._retried_ms, ids = now_ms, defaultdict[int, set[bytes]](set)
             for leg in unresolved - self._missing.keys():
@@ -253,14 +252,12 @@ class LostMessages:
             for credit in build_credits(snapshot, self._bank, legs, self._clock_ms())
         ]
 
-    def _check_open_hits(
-        self, snapshot: ReadSnapshot
-    ) -> tuple[dict[bytes, CreditLeg], set[CreditLeg]]:
-        """Return the credits whose messages have arrived, by open hit, and those without one."""
+    def _check_open_hits(self, snapshot: ReadSnapshot) -> tuple[list[bytes], set[CreditLeg]]:
+        """Return the open hits whose messages have arrived since, and the credits without one."""
         query = select(BLOCKED.c.hit, BLOCKED.c.digest).join(HITS, HITS.c.id == BLOCKED.c.hit)
         query = query.filter_by(state="open", is_dormant=None).where(has_bank(self._bank))
         rows = snapshot.connection.execute(query).all()
-        payments, resolved, unresolved = snapshot.tables.payments.c, {}, set[CreditLeg]()
+        payments, hit_ids, unresolved = snapshot.tables.payments.c, [], set[CreditLeg]()
         for batch in batched(
             row for row in rows if row.hit == derive_hit_id(NO_MESSAGE, row.digest)
         ):
@@ -270,22 +267,16 @@ class LostMessages:
             stored = _find_stored_keys(snapshot.connection, list(map(derive_received_key, legs)))
             unresolved.update(leg for leg in legs if derive_received_key(leg) not in stored)
             legs = [leg for leg in legs if leg.position not in missing and parse_uetr_id(leg.id)]
-            by_position = {leg.position: leg for leg in legs}
-            for credit in build_credits(snapshot, self._bank, legs, 0):
-                hit_id = derive_hit_id(NO_MESSAGE, credit.blocked.digest)
-                resolved[hit_id] = by_position[credit.position]
-        return resolved, unresolved
+            resolved = build_credits(snapshot, self._bank, legs, 0)
+            hit_ids += [derive_hit_id(NO_MESSAGE, credit.blocked.digest) for credit in resolved]
+        return hit_ids, unresolved
 
-    def _clear_open_hits(self, connection: Connection, legs: Mapping[bytes, CreditLeg]) -> None:
+    def _clear_open_hits(self, connection: Connection, hit_ids: Sequence[bytes]) -> None:
         """The amounts stay blocked until the fraud service has found their messages clear."""
         lock_access_log_head(connection, self._bank)
-        snapshot, now_ms = self._books.open_snapshot(connection), self._clock_ms()
-        gate = DeliveryGate(self._vault, self._bank, is_enabled=True)
-        for hit in load_hits(connection, self._vault, self._bank, list(legs)):
+        for hit in load_hits(connection, self._vault, self._bank, hit_ids):
             if hit.state == "open":
-                leg = legs[hit.id]
-                gate.screen_again(snapshot, derive_received_key(leg), leg.payer, now_ms)
-                clear_hit(connection, self._bank, hit.id.hex(), now_ms)
+                clear_hit(connection, self._bank, hit.id.hex(), self._clock_ms())
 
 
 def repeat_search(connection: Connection, position: int) -> None:

@@ -11,7 +11,6 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from sqlalchemy import ColumnElement, Connection, Select, bindparam, exists, select, update
 
-from tallystick.common.time_units import DAY_MS
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.compliance.cases.payment_enforcement import (
@@ -157,29 +156,6 @@ class DeliveryGate:
                 key=incoming_request_key(position), position=position, until_ms=0, commitment=None
             )
         return requests
-
-    def screen_again(self, snapshot: ReadSnapshot, key: Key, payer: bytes, now_ms: int) -> None:
-        """Have the message of a held credit screened again, even if it has been delivered.
-
-        A hit can open while its message is being delivered. Without a request, the fraud service
-        would keep the amount blocked, or release it to be credited by hand a second time.
-        """
-        connection = snapshot.connection
-        payment = find_stopped_payments(connection, self._bank, [key.id]).get((payer, key.id))
-        if payment is None or payment.state != "held":
-            return
-        request = update(REQUESTS).filter_by(key=inbound_message_key(payer, key.id))
-        if change_rows(
-            connection, Topic.REQUESTS, request.values(is_screened=False, is_clear=None)
-        ):
-            return
-        rows = list(interbank_store.fetch_rows(connection, [key]).values())
-        for row, message in zip(
-            rows, interbank_store.decrypt_messages(self._vault, rows), strict=True
-        ):
-            if isinstance(message, AnnouncedPayment):
-                (new,) = self._rebuild_requests(snapshot, [InboundMessage(row, message)]).values()
-                add_requests(connection, self._vault, [new._replace(until_ms=now_ms + DAY_MS)])
 
     def classify(
         self, snapshot: ReadSnapshot, messages: Sequence[InboundMessage]

@@ -236,7 +236,7 @@ def test_late_message_releases_its_credit_only_if_it_is_clear(gateway):
     assert gateway.read_blocked_minor(listed.raw) == AMOUNT_MINOR
 
 
-def check_late_hit_is_released_normally(gateway):
+def hold_delivered_credit(gateway):
     def hold_late(connection):
         snapshot = gateway.harness.books.open_snapshot(connection)
         is_credit = snapshot.tables.payments.c.position == position
@@ -250,11 +250,13 @@ def check_late_hit_is_released_normally(gateway):
     gateway.run(gateway.database.write_durably(hold_late))
     gateway.work()
     assert gateway.read_blocked_minor(payment.raw) == AMOUNT_MINOR
-    pass_grace_period(gateway)
+    return payment
+
+
+def check_released_normally(gateway, payment):
     stopped = gateway.read_payment(f"Payment {payment.uetr}")
     assert (stopped["state"], gateway.read_blocked_minor(payment.raw)) == ("released", 0)
     assert "by hand" not in stopped["status"]
-    return payment.raw
 
 
 def enforce_four_eyes(gateway):
@@ -265,20 +267,50 @@ def enforce_four_eyes(gateway):
     gateway.run(screener.reload_lists())
 
 
-def test_hit_that_opens_during_the_delivery_is_not_released_for_crediting_by_hand(gateway):
-    check_late_hit_is_released_normally(gateway)
+@pytest.mark.parametrize("cleared_by", ["gateway", "officers"])
+def test_hit_that_opens_during_the_delivery_is_not_released_for_crediting_by_hand(
+    gateway, cleared_by
+):
+    payment = hold_delivered_credit(gateway)
+    if cleared_by == "officers":
+        gateway.bank.decide(f"Payment {payment.uetr}", "clear_hit")
+        gateway.work()
+    pass_grace_period(gateway)
+    check_released_normally(gateway, payment)
 
 
-def test_hit_that_opens_during_the_delivery_is_released_without_signatures(tmp_path):
+def test_hit_that_opens_during_the_delivery_is_released_without_signatures(tmp_path, monkeypatch):
     with open_receiving_bank(tmp_path) as gateway:
         gateway.run(gateway.search.start())
         enforce_four_eyes(gateway)
-        raw = check_late_hit_is_released_normally(gateway)
+        payment = hold_delivered_credit(gateway)
+        gateway.run(gateway.search.recover())
+        with monkeypatch.context() as patch:  # the fraud service opens its books without the vault
+            patch.setattr(gateway.harness.books, "vault", None)
+            gateway.work(4)
+        assert gateway.read_blocked_minor(payment.raw) == 0
         signatures = gateway.bank.screening.screener.signatures
         assert signatures._enforcing_banks == {ALDER}
         gateway.run(signatures.undo_unsigned_decisions(gateway.database))
         pass_grace_period(gateway)
-        assert gateway.read_blocked_minor(raw) == 0
+        check_released_normally(gateway, payment)
+
+
+def test_message_that_was_delivered_for_another_credit_releases_nothing(tmp_path):
+    with open_receiving_bank(tmp_path) as gateway:
+        gateway.run(gateway.search.start())
+        enforce_four_eyes(gateway)
+        ledger, other = gateway.ledger, gateway.ledger.open(BIRCH)
+        ledger.seal(ledger.make_issue(other, AMOUNT_MINOR))
+        delivered = gateway.receive("Henrike Aldous")
+        fields = {"payment_id": delivered.id, "payload_root": delivered.message.root}
+        copy = ledger.make_transfer(other, gateway.account, AMOUNT_MINOR, **fields)
+        gateway.scenario.seal("received", copy)
+        pass_grace_period(gateway)
+        hit_id = derive_hit_id(NO_MESSAGE, gateway.scenario.digest(copy))
+        gateway.run(gateway.database.write_durably(clear_hit, ALDER, hit_id.hex(), 1))
+        gateway.work(4)
+        assert gateway.read_blocked_minor(copy) == AMOUNT_MINOR
 
 
 def test_message_covers_only_the_payment_that_it_announces(gateway):
