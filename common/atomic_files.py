@@ -79,7 +79,8 @@ def replace_file(
     old file, but never a partial one.
     """
     temp_path = path.with_name(path.name + ".new")
-    write_synced(temp_path, content, mode=mode)
+    temp_path.unlink(missing_ok=True)  # it could be a symbolic link
+    write_synced(temp_path, content, mode=mode, exclusive=True)
     temp_path.rename(path)
     if sync_parent:
         sync_folder(path.parent)
@@ -93,20 +94,21 @@ def write_output(
     A regular file is written atomically. A replaced file keeps its mode and, if permitted, its
     owner. If the directory does not allow new files, an existing file is overwritten in place.
     Pipes, devices, sockets and open descriptors such as /dev/stdout are written directly. A
-    symbolic link is kept and its target is written.
+    symbolic link is kept and its target is written, but root follows only its own links.
 
     With `private`, only the owner can read the file, regardless of its previous mode. With
     `replace=False`, an existing file raises `FileExistsError`. Any `OSError` names `path` and
     leaves the old file unchanged.
     """
     with _attribute_errors_to_path(path):
+        target = _follow_links(path)
         if (fd := _open_stream(path)) is not None:
             try:
                 _write_all(fd, content)
             finally:
                 os.close(fd)
             return
-        target, existing_stat = _resolve_target(path, private, replace)
+        existing_stat = _stat_replaceable(target, private, replace)
         try:
             _write_atomically(target, content, existing_stat, private, replace)
         except OSError as error:
@@ -122,10 +124,11 @@ def check_writable(path: Path, *, private: bool = False, replace: bool = True) -
     disk.
     """
     with _attribute_errors_to_path(path):
+        target = _follow_links(path)
         if _resolve_file_descriptor(path) is not None or _is_special_file(path):
             _check_stream_writable(path)
             return
-        target, existing_stat = _resolve_target(path, private, replace)
+        existing_stat = _stat_replaceable(target, private, replace)
         try:
             fd, temp_path = _create_temp_file(target.parent, 0o600)
         except OSError as error:
@@ -144,6 +147,19 @@ def _attribute_errors_to_path(path: Path) -> Iterator[None]:
         yield
     except OSError as error:
         raise OSError(error.errno, error.strerror or str(error), str(path)) from None
+
+
+def _follow_links(path: Path) -> Path:
+    """Return the file that `path` leads to. Root refuses another user's symbolic link, because a
+    service could use one to have any file overwritten.
+    """
+    for _ in range(LINKS_MAX):
+        if not path.is_symlink():
+            return path
+        if os.geteuid() == 0 and path.lstat().st_uid != 0:
+            raise PermissionError(errno.EACCES, "Symbolic link is not owned by root")
+        path = path.parent / path.readlink()
+    raise OSError(errno.ELOOP, os.strerror(errno.ELOOP))
 
 
 # Pipes, devices and sockets
@@ -223,19 +239,19 @@ def _write_all(fd: int, content: bytes) -> None:
 # Regular files
 
 
-def _resolve_target(path: Path, private: bool, replace: bool) -> tuple[Path, os.stat_result | None]:
-    """Return the real path and its status, if any. Raises `OSError` if it must not be replaced."""
+def _stat_replaceable(path: Path, private: bool, replace: bool) -> os.stat_result | None:
+    """Return the file's status, if it exists. Raises `OSError` if it must not be replaced."""
     try:
         existing_stat = path.stat()
     except FileNotFoundError:
-        return Path(os.path.realpath(path)), None
+        return None
     if stat.S_ISDIR(existing_stat.st_mode):
         raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR))
     if not replace:
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST))
     if not private:  # respect read-only files; a private file gets a new mode anyway
         os.close(os.open(path, os.O_WRONLY | os.O_CLOEXEC))
-    return Path(os.path.realpath(path)), existing_stat
+    return existing_stat
 
 
 def _create_temp_file(folder: Path, mode: int) -> tuple[int, Path]:
@@ -301,7 +317,7 @@ def _publish_without_overwrite(temp_path: Path, target: Path) -> None:
 
 def _write_in_place(target: Path, content: bytes, private: bool) -> None:
     """Overwrite a file. Space is allocated first, so a full disk leaves the old contents."""
-    fd = os.open(target, os.O_WRONLY | os.O_CLOEXEC)
+    fd = os.open(target, os.O_WRONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
     try:
         original_size = os.fstat(fd).st_size
         if private:

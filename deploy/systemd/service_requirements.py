@@ -94,7 +94,7 @@ def build_node_service(settings: NodeConfig, name: str, join: bool | None) -> Se
     if join is None:
         genesis_ids = {int(member.id) for member in load_genesis(settings).members}
         join = kind == "node" and settings.id not in genesis_ids
-    config = settings.source.resolve()
+    config = resolve_symlinks_safely(settings.source)
     key_files = [
         settings.tls_key,
         *list_key_files(settings.vote_key),
@@ -177,7 +177,7 @@ def _build_scheduled_task(
 
 
 def build_books_service(settings: BooksConfig, config: Path, name: str) -> Service:
-    config = config.resolve()
+    config = resolve_symlinks_safely(config)
     return Service(
         unit=unit_name(name or config.parent.name),
         kind="books",
@@ -211,7 +211,7 @@ def build_web3_service(
     """Return the service definition of the web3 server, which shares the books service's
     configuration.
     """
-    config = config.resolve()
+    config = resolve_symlinks_safely(config)
     return Service(
         unit=unit_name(name or f"{config.parent.name}-web3"),
         kind="web3",
@@ -231,8 +231,8 @@ def build_web3_service(
 
 def build_relay_service(settings: RelayConfig, config: Path, name: str) -> Service:
     """Return the service definition of the relay, which reads the books database."""
-    config = config.resolve()
-    books_config = settings.books.resolve()
+    config = resolve_symlinks_safely(config)
+    books_config = resolve_symlinks_safely(settings.books)
     books_settings = load_books(books_config)
     secrets = (settings.password, settings.tls_key)
     return Service(
@@ -256,7 +256,7 @@ def build_relay_service(settings: RelayConfig, config: Path, name: str) -> Servi
 
 def build_reserve_service(settings: ReserveConfig, config: Path, name: str) -> Service:
     """Return the service definition of the reserve service, which shares no file with another."""
-    config = config.resolve()
+    config = resolve_symlinks_safely(config)
     secrets = (*list_key_files(settings.keystore, settings.password), settings.token)
     writable_dirs = settings.data, settings.folder, settings.statements
     return Service(
@@ -277,8 +277,8 @@ def build_reserve_service(settings: ReserveConfig, config: Path, name: str) -> S
 
 def build_gateway_service(settings: IsoConfig, config: Path, name: str) -> Service:
     """Return the service definition of the ISO 20022 gateway, which uses the books database."""
-    config = config.resolve()
-    books_config = settings.books.resolve()
+    config = resolve_symlinks_safely(config)
+    books_config = resolve_symlinks_safely(settings.books)
     books_settings = load_books(books_config)
     secrets = (
         *list_key_files(settings.keystore, settings.password),
@@ -316,10 +316,10 @@ def build_fraud_service(settings: "FraudConfig", config: Path, name: str) -> Ser
     """Return the service definition of the fraud service. Raise `OperationalError` if it could
     write to its models, its rules or the configuration that lists the approvers.
     """
-    config = config.resolve()
+    config = resolve_symlinks_safely(config)
     if settings.books is None:
         raise OperationalError(f"`books` is not set in {config}, so there is no ledger to read")
-    books_config = settings.books.resolve()
+    books_config = resolve_symlinks_safely(settings.books)
     books_settings = load_books(books_config)
     # Sanctions screening needs the key database.
     database_dirs = (
@@ -447,7 +447,7 @@ def _list_key_cache_dirs(settings: BooksConfig, config: Path) -> tuple[Path, ...
 
 
 def _list_issuers_files(settings: BooksConfig) -> tuple[Path, ...]:
-    return () if settings.issuers is None else (settings.issuers.resolve(),)
+    return () if settings.issuers is None else (resolve_symlinks_safely(settings.issuers),)
 
 
 def _list_client_secret_files(settings: BooksConfig) -> tuple[Path, ...]:

@@ -16,48 +16,60 @@ from tallystick.deploy.systemd.unit_files import Service
 
 
 def check_access_is_approved(service: Service, allowed: Collection[Path], root: Path) -> None:
-    """Raise `OperationalError` if settings that an installed service can write name a path that
-    the service cannot use yet, and that the operator has not allowed.
+    """Raise `OperationalError` if settings that an installed service may have written name a path
+    that the service cannot use yet, and that the operator has not allowed.
     """
     units = list_installed_units(root)
-    writers = [unit for unit in units if _can_write_any(unit, service.settings_files)]
-    if not writers:
+    exposures = [
+        (unit, file)
+        for unit in units
+        for file in service.settings_files
+        if _is_inside(file, unit.writable) or _is_owner(unit, file, root)
+    ]
+    if not exposures or service.schedule:  # a task's paths come from the command line
         return
+    files = dict.fromkeys(file for _, file in exposures)
     paths = (*service.writable, *service.private, *service.readable, *service.credentials)
-    has_safe_config = not any(_can_write_any(unit, [service.config]) for unit in writers)
-    if service.books_config and has_safe_config:
+    if service.books_config and service.config not in files:
         paths = tuple(path for path in paths if path in service.books_paths)
-    holders = [unit for unit in units if unit.name == service.unit] or writers
+    installed = [unit for unit in units if unit.name == service.unit]
+    holders = installed or [unit for unit, _ in exposures]
+    folders = [file.parent for file in files]
     new_paths = [
         str(path)
         for path in dict.fromkeys(paths)
         if path not in allowed
-        and not all(_has_access(unit, service, path, root) for unit in holders)
+        and not all(_has_access(unit, service, path, folders, root) for unit in holders)
     ]
     if new_paths:
-        settings = [
-            str(file) for file in service.settings_files if _can_write_any(writers[0], [file])
-        ]
         options = " ".join(f"--allow {quote(path)}" for path in new_paths)
         raise OperationalError(
-            f"{service.unit} would gain access to {', '.join(new_paths)}, and {writers[0].name} "
-            f"could have written that into {' or '.join(settings)}; if you made this change "
-            f"yourself, repeat the command with: {options}"
+            f"{service.unit} would gain access to {', '.join(new_paths)}, and a service could have "
+            f"written that into {' or '.join(map(str, files))}; if you made this change yourself, "
+            f"repeat the command with: {options}"
         )
 
 
-def _can_write_any(unit: InstalledUnit, paths: Iterable[Path]) -> bool:
-    return any(path.is_relative_to(folder) for path in paths for folder in unit.writable)
-
-
-def _has_access(unit: InstalledUnit, service: Service, path: Path, root: Path) -> bool:
-    """Return whether the unit already has the access to `path` that `service` would get."""
-    if _can_write_any(unit, [path]):
+def _has_access(
+    unit: InstalledUnit, service: Service, path: Path, settings_folders: Iterable[Path], root: Path
+) -> bool:
+    """Return whether the access to `path` that `service` would get is nothing new for the unit."""
+    if any(path.is_relative_to(top) or top.is_relative_to(path) for top in unit.hidden):
+        return False
+    if _is_inside(path, (*unit.writable, *settings_folders)):
         return True
-    is_hidden = any(path.is_relative_to(top) or top.is_relative_to(path) for top in unit.hidden)
-    if is_hidden or path in service.writable:
+    if path in service.writable:
         return False
     if path not in (*service.private, *service.readable) and not is_owner_only(path):
         return True  # `install` does not change a credential that others can read
+    return _is_owner(unit, path, root)
+
+
+def _is_inside(path: Path, folders: Iterable[Path]) -> bool:
+    return any(path.is_relative_to(folder) for folder in folders)
+
+
+def _is_owner(unit: InstalledUnit, path: Path, root: Path) -> bool:
+    """A service can only create files that it owns, and its process can outlive its unit file."""
     account = find_user(unit.user, root)
-    return account is not None and path.exists() and path.stat().st_uid == account.uid
+    return account is not None and path.exists() and path.stat().st_uid == account.uid != 0

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.common.atomic_files import check_writable, replace_file, write_output
 
 OLD, NEW = b"old\n", b"new\n"
 
@@ -111,6 +111,20 @@ def test_existing_file_is_kept_without_replace(tmp_path: Path) -> None:
         assert exc_info.value.filename == str(path)
     assert path.read_bytes() == OLD
     assert list_names(tmp_path) == ["out"]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a link away")
+def test_root_writes_through_no_symlink_of_another_user(tmp_path: Path) -> None:
+    (tmp_path / "secret").write_bytes(OLD)
+    for name in ("settings", "state.new"):
+        (tmp_path / name).symlink_to("secret")
+        os.lchown(tmp_path / name, 4_711, 4_711)
+    for attempt in (check_writable, lambda path: write_output(path, NEW)):
+        with pytest.raises(PermissionError, match="not owned by root"):
+            attempt(tmp_path / "settings")
+    replace_file(tmp_path / "state", NEW)
+    assert (tmp_path / "secret").read_bytes() == OLD
+    assert (tmp_path / "state").read_bytes() == NEW
 
 
 def test_symlink_is_kept_and_target_written(tmp_path: Path) -> None:

@@ -100,6 +100,6 @@ def test_every_command_of_the_books_user_hides_the_banks_keys(
         f"tallystick.deploy.systemd.service_requirements.{builder}", lambda *_: service
     )
     monkeypatch.setattr(commands, "Path", lambda _: bank.parent)
-    monkeypatch.setattr(commands, "install_units", lambda units, *_: installed.extend(units))
+    monkeypatch.setattr(commands, "install_units", lambda units, *_, **__: installed.extend(units))
     getattr(commands, command)(service.config, only_print=True)
     assert installed == [replace(service, hidden=gateway.hidden)]

@@ -95,6 +95,25 @@ def test_books_service_cannot_uncover_the_key_that_its_user_owns(root, network):
         check_access_is_approved(build_books(network), (), root)
 
 
+def test_service_cannot_end_the_check_by_moving_its_database(root, network):
+    install_service(build_books(network), root)
+    change_books_setting(network, "database", "sqlite:///data/books.sqlite")
+    check_access_is_approved(build_books(network), (), root)
+    install_service(build_books(network), root)
+    change_books_setting(network, "token", "../secret")
+    with pytest.raises(OperationalError, match=f"gain access to {network / 'secret'},"):
+        check_access_is_approved(build_books(network), (), root)
+
+
+@pytest.mark.parametrize("build", [build_books, build_gateway])
+def test_service_cannot_link_its_settings_to_another_folder(root, network, build):
+    config = network / "books/books.toml"
+    config.symlink_to(config.rename(network / "elsewhere.toml"))
+    os.lchown(config, 4711, 4712)
+    with pytest.raises(OperationalError, match="symlink that is not owned by root"):
+        build(network)
+
+
 def test_settings_that_no_service_can_write_are_trusted(root, network):
     change_books_setting(network, "database", "sqlite:///../data/books.sqlite")
     install_service(build_books(network), root)
