@@ -17,7 +17,7 @@ from tallystick.node.storage.encrypted_store import EncryptedStore
 from tallystick.node.storage.folder_lock import FolderLock
 from tallystick.node.storage.key_encryption_key import KEY_BYTES, InMemoryKey, KeyEncryptionKey
 from tallystick.node.storage.keyring import KEYRING_FILES, Keyring, has_keyring
-from tallystick.node.storage.leveldb import LevelStore
+from tallystick.node.storage.leveldb import LevelStore, has_database_files
 from tallystick.node.storage.store_factory import NodeStore, create_encrypted_store
 
 DATABASE_ENTRIES: Final = (*KEYRING_FILES, "ledger")
@@ -46,7 +46,7 @@ def open_ledger(folder: Path, keys: Keys, lock: FolderLock) -> NodeStore:
             f"the data in {folder} is encrypted: use --config to specify the node "
             "configuration whose [storage] section has the key, or --key if the command has it"
         )
-    if keys and not has_keyring(folder):
+    if keys and not has_keyring(folder) and has_database_files(folder):
         raise OperationalError(
             f"a key is set in [storage], but the data in {folder} is not encrypted or its "
             "keyring is missing"

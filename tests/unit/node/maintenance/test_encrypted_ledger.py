@@ -164,3 +164,12 @@ def test_damaged_keyring_error_suggests_single_remedy(
             repair(target, FakePeer(cluster).request_blocks, check_vote=cluster.keys.verify)
         )
     assert str(raised.value).count("from a backup") == 1
+
+
+@pytest.mark.parametrize("keys", [[], [KEY]])
+def test_empty_folder_is_reported_as_a_missing_ledger(tmp_path: Path, keys) -> None:
+    with (
+        FolderLock(tmp_path) as lock,
+        pytest.raises(OperationalError, match="there is no ledger in"),
+    ):
+        open_ledger(tmp_path, keys, lock)
