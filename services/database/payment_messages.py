@@ -86,6 +86,8 @@ class Delivery(Enum):
     DUE = auto()
     WITHHELD = auto()
     DONE = auto()
+    SUPERSEDED = auto()
+    """It is never delivered, because officers have released the payment for crediting by hand."""
 
 
 class MessageProgress(NamedTuple):

@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from sqlalchemy import Connection, Row, select
 
+from tallystick.services.compliance.screening.stopped_payments import find_stopped_payments
 from tallystick.services.database.payment_messages import (
     Delivery,
     MessageKey,
@@ -47,11 +48,19 @@ def read_message_progress(
                 progress[payment] = outgoing
         elif row is not None and payment.payer_bank != bank:
             delivery = _DELIVERIES.get(row.state, Delivery.WITHHELD)
+            has_no_delivery = delivery is Delivery.DONE and row.delivered_ms is None
+            if has_no_delivery and _is_credited_by_hand(connection, bank, payment):
+                delivery = Delivery.SUPERSEDED
             received_ms = decode_row(row).acknowledgement.taken_ms
             progress[payment] = MessageProgress(
                 received_ms, delivery, row.delivered_ms, screened_ms=row.screened_ms
             )
     return progress
+
+
+def _is_credited_by_hand(connection: Connection, bank: int, payment: MessageKey) -> bool:
+    stopped = find_stopped_payments(connection, bank, [payment.id]).get((payment.payer, payment.id))
+    return stopped is not None and bool(stopped.is_manual)
 
 
 def _build_interbank_key(bank: int, payment: MessageKey) -> Key:

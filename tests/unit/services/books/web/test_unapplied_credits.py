@@ -22,12 +22,14 @@ from tallystick.services.compliance.screening.requests import (
     delete_requests,
     inbound_message_key,
 )
+from tallystick.services.database.payment_messages import Delivery, MessageKey
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
 from tallystick.services.fraud.screening.missing_messages import MissingMessages
 from tallystick.services.iso.delivery.lost_messages import LostMessages
 from tallystick.services.iso.payment.returns import NO_MESSAGE_ID, may_omit_message
 from tallystick.services.iso.payment.routing import DirectoryRouter
+from tallystick.services.iso.reports.message_progress import read_message_progress
 from tallystick.services.iso.store import interbank_store
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER, BIRCH
@@ -189,6 +191,9 @@ def test_message_is_not_delivered_after_a_release_for_crediting_by_hand(gateway,
     assert not gateway.run(
         gateway.database.write(interbank_store.lock_states, [payment.message.key])
     )
+    key = MessageKey(payment.id, gateway.birch.account, BIRCH, ALDER, payment.message.root)
+    progress = gateway.run(gateway.database.read(read_message_progress, ALDER, b"", [key]))
+    assert progress[key].delivery is Delivery.SUPERSEDED
 
 
 @pytest.mark.parametrize("has_hit", [False, True])
