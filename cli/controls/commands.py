@@ -240,7 +240,7 @@ def seize(
                 "a seizure needs two signatures, but the sending account counts as one",
                 hint="Name a second reviewer with --cosigner ACCOUNT. The freeze authority can "
                 "also name the governor, or have the governor confirm its keys by assigning the "
-                "role again.",
+                "role again. A second key that one root key has added counts after 7 days.",
             )
         return await wallet.send(wallet.sign(seizure))
 
