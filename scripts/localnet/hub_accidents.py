@@ -69,11 +69,12 @@ def open_gap(traffic: HubTraffic) -> Iterator[None]:
         return bool(bank.party.status(BOOKS).get("gaps"))
 
     bank.wait_until_ready()
-    wait_until(has_gaps, "the books have no gap")
+    # The load balancer closes connections until its next health check.
+    wait_until(has_gaps, "the books have no gap", ignoring=OSError)
     traffic.resend(bank.bic, since_s)
     for party in network.consortium.node_owners.values():
         _restore_archive(party)
-    wait_until(lambda: not has_gaps(), "the gap remains", 3 * TIMEOUT_S)
+    wait_until(lambda: not has_gaps(), "the gap remains", 3 * TIMEOUT_S, ignoring=OSError)
     network.consortium.start_pruning()
 
 
