@@ -218,10 +218,24 @@ def find_unscreened_keys(connection: Connection, keys: Iterable[bytes]) -> set[b
     }
 
 
-def mark_screened(connection: Connection, keys: Iterable[bytes]) -> None:
-    """Record that these requests have been screened."""
+def find_outdated_keys(connection: Connection, keys: Iterable[bytes], lists: bytes) -> set[bytes]:
+    """Return the keys of those of these requests whose result is not for the digest `lists`."""
+    query = select(REQUESTS.c.key).filter_by(is_screened=True)
+    query = query.where(REQUESTS.c.lists.is_distinct_from(lists))
+    return {
+        key
+        for batch in batched(keys)
+        for key in connection.scalars(query.where(REQUESTS.c.key.in_(batch)))
+    }
+
+
+def mark_screened(
+    connection: Connection, keys: Iterable[bytes], lists: bytes | None = None
+) -> None:
+    """Record that these requests have been screened, and the digest of the lists if it is known."""
     for batch in batched(keys):
-        change_rows(connection, Topic.SCREENED, _UPDATE, {"is_screened": True, "keys": batch})
+        values = {"is_screened": True, "lists": lists, "keys": batch}
+        change_rows(connection, Topic.SCREENED, _UPDATE, values)
 
 
 def discard_clear_results(connection: Connection, bank: int, account: bytes) -> None:

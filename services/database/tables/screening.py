@@ -151,7 +151,8 @@ REQUESTS: Final = Table(
 """The parties that an ISO 20022 payment names, passed from the gateway to the fraud service.
 
 `account` is the bank's own side of the payment. Only an incoming payment has a `position`. A row is
-deleted once it is screened and `until_ms` has passed.
+deleted once it is screened and `until_ms` has passed. `lists` is the digest of the lists that were
+used.
 
 A message that must be screened before it is delivered has its `commitment`, and gets a `position`
 only when a hit holds it back. The gateway delivers it if it `is_clear` and `lists` is the digest of

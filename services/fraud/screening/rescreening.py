@@ -191,7 +191,9 @@ class BackgroundScreening:
 
         def write_findings(connection: Connection) -> None:
             record_findings(connection, self._vault, findings, self._clock_ms())
-            screening_requests.mark_screened(connection, [request.key for request in requests])
+            for bank, bank_lists in lists.items():
+                keys = [request.key for request in requests if request.bank == bank]
+                screening_requests.mark_screened(connection, keys, bank_lists.digest)
 
         if findings:
             await database.write_durably(write_findings)

@@ -11,10 +11,11 @@ from sqlalchemy import Connection, select
 
 from tallystick.network.proofs.uetr_ids import list_attempt_ids
 from tallystick.services.compliance.screening.hits import HitState, load_hits
-from tallystick.services.compliance.screening.lists import list_versions
+from tallystick.services.compliance.screening.lists import compute_lists_digest, list_versions
 from tallystick.services.compliance.screening.releases import build_clearance, is_permitted
 from tallystick.services.compliance.screening.requests import (
     attempt_request_key,
+    find_outdated_keys,
     find_unscreened_keys,
     list_gateway_accounts,
     load_requests,
@@ -64,14 +65,16 @@ def find_missing_results(
     """Return which of these rejected payments still need a request, and which await its result.
 
     A declined payment is screened again, because a hit can reach the ledger before it is stored.
+    So is any payment whose result is for other lists, because it may have waited since.
     """
-    if not list_versions(connection, bank):
+    if not (versions := list_versions(connection, bank)):
         return MissingResults(set(), set())
     keys = [attempt_request_key(payer, id_) for id_ in rejections]
     keys += [
         outgoing_request_key(payer, id_) for id_ in rejections if rejections[id_].reason != DECLINED
     ]
-    requests = load_requests(connection, vault, keys)
+    outdated_keys = find_outdated_keys(connection, keys, compute_lists_digest(versions))
+    requests = load_requests(connection, vault, set(keys) - outdated_keys)
     requested = {split_request_key(request.key)[1] for request in requests if request.is_readable}
     attempts = {id_: list_attempts_up_to(id_) for id_ in rejections}
     all_keys = (

@@ -18,7 +18,12 @@ from tallystick.network.wire.errors import Refused
 from tallystick.services.books.sync.block_follower import follow
 from tallystick.services.compliance.restores.reopening import reopen_decisions
 from tallystick.services.compliance.screening import hits, requests
-from tallystick.services.compliance.screening.lists import ListVersion, activate_list
+from tallystick.services.compliance.screening.lists import (
+    ListVersion,
+    activate_list,
+    compute_lists_digest,
+    list_versions,
+)
 from tallystick.services.database import migration_runner
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
@@ -76,7 +81,8 @@ class ScreeningBank(GatewayDriver):
                 if LISTED in party.name
             ]
             record_findings(connection, vault, findings, unix_ms())
-            requests.mark_screened(connection, [request.key for request in pending])
+            digest = compute_lists_digest(list_versions(connection, self.bank))
+            requests.mark_screened(connection, [request.key for request in pending], digest)
 
         await self.database.write(store_results)
         return await self.process_messages()

@@ -2,6 +2,7 @@
 
 from uuid import UUID
 
+import pytest
 from sqlalchemy import select
 
 from tallystick.network.proofs.uetr_ids import derive_payment_id
@@ -46,6 +47,23 @@ def report_status(gateway, row, message):
 def count_due_messages(gateway):
     query = select(MESSAGES.c.number).where(MESSAGES.c.due_ms.is_not(None))
     return len(gateway.run(gateway.database.read(lambda store: store.execute(query).all())))
+
+
+@pytest.mark.parametrize(("new_name", "status"), [(NAME, "BLCK"), ("Korvath Dulsimer", "RJCT")])
+@pytest.mark.parametrize("is_signed", [False, True])
+def test_failed_payment_is_screened_again_if_the_lists_changed_while_it_waited(
+    tmp_path, is_signed, new_name, status
+):
+    with open_receiving_bank(tmp_path) as gateway:
+        gateway.bank.import_name("Zandor Quellish")
+        gateway.harness.index_new_blocks()
+        payment = refuse_payment(gateway, UETR, is_signed)
+        gateway.bank.import_name(new_name)
+        assert report_status(gateway, *payment) == "PDNG"
+        gateway.work(rounds=1)
+        if status == "BLCK":
+            gateway.bank.decide(NAME, "confirm_hit")
+        assert report_status(gateway, *payment) == status
 
 
 def test_frozen_customers_payments_are_in_their_case_and_rejected_after_clearing(tmp_path):
