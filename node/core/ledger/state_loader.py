@@ -10,13 +10,13 @@ from hashlib import sha256
 from itertools import islice
 from typing import Final
 
-from tallystick.common.errors import OperationalError
+from tallystick.common.errors import InvariantError, OperationalError
 from tallystick.contracts.protocol_levels import LEVEL, LEVEL_KEY, NEWEST, unsupported_level_message
-from tallystick.network.proofs.state_map import leaf_hash
+from tallystick.network.proofs.state_map import StateMap, leaf_hash
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.accounts import AccountRow, compute_account_leaves
+from tallystick.node.core.ledger.accounts import AccountRow, compute_account_leaves, decode_row
 from tallystick.node.core.ledger.block_record import BLOCK_RECORD
 from tallystick.node.core.ports import Store
 
@@ -57,7 +57,8 @@ def check_network(store: Store, genesis: Genesis) -> None:
         final_row = store.get(schema.FINAL) or b""
         final_height = int.from_bytes(final_row[:8], "big")
         block_row = store.get(schema.height_key(schema.BLOCK, final_height))
-        stored_chain = chain if block_row is None else BLOCK_RECORD.decode(block_row).header.chain
+        block = None if block_row is None else BLOCK_RECORD.decode(block_row)
+        stored_chain = chain if block is None else block.header.chain
         level_record = store.get(schema.RECORD + LEVEL_KEY)
         level = 1 if level_record is None else LEVEL.decode(level_record).level
     except (OperationalError, Refused, ValueError):
@@ -68,5 +69,17 @@ def check_network(store: Store, genesis: Genesis) -> None:
             f"file (chain {chain}). Use the genesis file that the ledger was created with; the "
             "ledger is not damaged"
         )
-    if level > NEWEST:
+    if level > NEWEST and block is not None and not _differs_from(store, block.result.state_root):
         raise OperationalError(unsupported_level_message(level))
+
+
+def _differs_from(store: Store, state_root: bytes) -> bool:
+    """Return whether the stored state is readable, and is not the certified one. Its level may then
+    be wrong too. A newer release may have stored accounts that this one cannot read.
+    """
+    state = StateMap()
+    try:
+        state.load(iter_state_leaves(store, lambda _, stored: decode_row(stored)))
+    except (OperationalError, InvariantError, ValueError):
+        return False
+    return state.root != state_root

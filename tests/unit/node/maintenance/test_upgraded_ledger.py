@@ -24,6 +24,8 @@ from tests.unit.node.maintenance.join.joiners import (
 )
 from tests.unit.node.maintenance.sample_ledgers import FakePeer
 
+FUTURE_RECORD = LEVEL.encode(LevelRecord(1, NEWEST + 1))
+
 
 @pytest.fixture(scope="module")
 def cluster() -> UpgradeCluster:
@@ -54,19 +56,27 @@ def test_node_joined_from_snapshot_has_same_level(cluster: UpgradeCluster) -> No
     assert Ledger(cluster.genesis, store).state.record(LEVEL_KEY) is not None
 
 
-def test_repair_reexecutes_protocol_upgrade(cluster: UpgradeCluster, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "record", [LEVEL.encode(LevelRecord(1, 2)) + b"x", FUTURE_RECORD], ids=["invalid", "future"]
+)
+def test_repair_reexecutes_protocol_upgrade(
+    cluster: UpgradeCluster, tmp_path: Path, record
+) -> None:
     rows = read_node_rows(cluster, 3)
-    damaged_rows = {**rows, schema.RECORD + LEVEL_KEY: LEVEL.encode(LevelRecord(1, 2)) + b"x"}
+    damaged_rows = {**rows, schema.RECORD + LEVEL_KEY: record}
     directory = write_database(tmp_path, damaged_rows)
     target = RepairTarget(directory, cluster.genesis, True, cluster.get_node(3).guard.read())
     asyncio.run(repair(target, FakePeer(cluster, 1).request_blocks, check_vote=cluster.keys.verify))
     assert read_rows(directory)[schema.RECORD + LEVEL_KEY] == rows[schema.RECORD + LEVEL_KEY]
 
 
-def test_ledger_at_unknown_level_is_refused(cluster: UpgradeCluster) -> None:
-    future_record = LEVEL.encode(LevelRecord(1, NEWEST + 1))
+def test_ledger_at_unknown_level_is_refused(cluster: UpgradeCluster, monkeypatch) -> None:
+    monkeypatch.setattr("tallystick.node.core.ledger.state_loader.NEWEST", 1)
     with pytest.raises(OperationalError, match="install a newer release"):
-        Ledger(
-            cluster.genesis,
-            MemoryStore({**read_node_rows(cluster), schema.RECORD + LEVEL_KEY: future_record}),
-        )
+        Ledger(cluster.genesis, MemoryStore(read_node_rows(cluster)))
+
+
+def test_unknown_level_that_is_not_certified_is_damage(cluster: UpgradeCluster) -> None:
+    rows = {**read_node_rows(cluster), schema.RECORD + LEVEL_KEY: FUTURE_RECORD}
+    with pytest.raises(OperationalError, match="the stored ledger is damaged"):
+        Ledger(cluster.genesis, MemoryStore(rows))
