@@ -28,7 +28,7 @@ const REASON_ROWS = [
   [31n, "FORBIDDEN", false, "The caller does not have permission for this request."],
   [32n, "NOT_FOUND", false, "The requested item was not found on the ledger."],
   [33n, "BAD_REQUEST", false, "The request does not match the API specification."],
-  [34n, "FOREIGN_ACCOUNT", false, "The account belongs to another bank, or the caller may not access it."],
+  [34n, "FOREIGN_ACCOUNT", false, "The account does not belong to the caller's bank or token."],
   [35n, "NOT_CONFIRMED", false, "The node could not confirm with a quorum in time that it is up to date, so nothing was read."],
   [36n, "NOT_LEADER", false, "This node is not the leader, so it cannot transfer leadership."],
   [37n, "BELOW_SNAPSHOT", false, "This node does not store transactions from blocks this old, because it joined from a snapshot or archived them. Try another node."],

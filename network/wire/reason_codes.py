@@ -75,7 +75,7 @@ class RejectReason(ReasonFields):
     NOT_FOUND = refusal(32, "The requested item was not found on the ledger.")
     BAD_REQUEST = refusal(33, "The request does not match the API specification.")
     FOREIGN_ACCOUNT = refusal(
-        34, "The account belongs to another bank, or the caller may not access it."
+        34, "The account does not belong to the caller's bank or token."
     )
 
     NOT_CONFIRMED = refusal(
