@@ -11,7 +11,7 @@ from tallystick.deploy.systemd.installer import (
     install_service,
     list_unreadable_credentials,
 )
-from tallystick.deploy.systemd.settings_trust import check_access_is_approved
+from tallystick.deploy.systemd.settings_trust import check_new_paths
 from tallystick.deploy.systemd.unit_files import Service
 
 
@@ -30,7 +30,7 @@ def install_services(services: Sequence[Service], allowed: Collection[Path] = ()
     """
     for service in services:
         check_paths_visible(service)
-        check_access_is_approved(service, allowed, Path("/"))
+        check_new_paths(service, allowed, Path("/"))
         check_user_can_change(service)
     changes: list[str] = []
     errors: list[str] = []

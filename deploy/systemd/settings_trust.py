@@ -15,7 +15,7 @@ from tallystick.deploy.systemd.service_users import find_user, is_owner_only
 from tallystick.deploy.systemd.unit_files import Service
 
 
-def check_access_is_approved(service: Service, allowed: Collection[Path], root: Path) -> None:
+def check_new_paths(service: Service, allowed: Collection[Path], root: Path) -> None:
     """Raise `OperationalError` if settings that an installed service may have written name a path
     that the service cannot use yet, and that the operator has not allowed.
     """

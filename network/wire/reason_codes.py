@@ -74,9 +74,7 @@ class RejectReason(ReasonFields):
     FORBIDDEN = refusal(31, "The caller does not have permission for this request.")
     NOT_FOUND = refusal(32, "The requested item was not found on the ledger.")
     BAD_REQUEST = refusal(33, "The request does not match the API specification.")
-    FOREIGN_ACCOUNT = refusal(
-        34, "The account does not belong to the caller's bank or token."
-    )
+    FOREIGN_ACCOUNT = refusal(34, "The account does not belong to the caller's bank or token.")
 
     NOT_CONFIRMED = refusal(
         35,

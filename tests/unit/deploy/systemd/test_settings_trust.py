@@ -13,7 +13,7 @@ from tallystick.deploy.systemd.service_requirements import (
     build_books_service,
     build_gateway_service,
 )
-from tallystick.deploy.systemd.settings_trust import check_access_is_approved
+from tallystick.deploy.systemd.settings_trust import check_new_paths
 from tallystick.services.iso.config import load_config as load_gateway
 from tallystick.services.runtime.books_config import load_config as load_books
 
@@ -63,7 +63,7 @@ def change_books_setting(network, name, value):
 
 def test_unchanged_settings_need_no_confirmation(root, network):
     for build in (build_books, build_gateway, build_books, build_gateway):
-        check_access_is_approved(build(network), (), root)
+        check_new_paths(build(network), (), root)
         install_service(build(network), root)
     assert (network / GATEWAY_KEY).stat().st_uid == 4711
 
@@ -83,8 +83,8 @@ def test_new_path_in_writable_settings_needs_confirmation(root, network, build, 
     install_service(build_books(network), root)
     change_books_setting(network, name, value)
     with pytest.raises(OperationalError, match=f"books.toml; .*: --allow {network / path}$"):
-        check_access_is_approved(build(network), [network / "another"], root)
-    check_access_is_approved(build(network), [network / path], root)
+        check_new_paths(build(network), [network / "another"], root)
+    check_new_paths(build(network), [network / path], root)
 
 
 def test_books_service_cannot_uncover_the_key_that_its_user_owns(root, network):
@@ -92,17 +92,17 @@ def test_books_service_cannot_uncover_the_key_that_its_user_owns(root, network):
     install_service(build_gateway(network), root)
     change_books_setting(network, "token", f"../{GATEWAY_KEY}")
     with pytest.raises(OperationalError, match=f"gain access to {network / GATEWAY_KEY},"):
-        check_access_is_approved(build_books(network), (), root)
+        check_new_paths(build_books(network), (), root)
 
 
 def test_service_cannot_end_the_check_by_moving_its_database(root, network):
     install_service(build_books(network), root)
     change_books_setting(network, "database", "sqlite:///data/books.sqlite")
-    check_access_is_approved(build_books(network), (), root)
+    check_new_paths(build_books(network), (), root)
     install_service(build_books(network), root)
     change_books_setting(network, "token", "../secret")
     with pytest.raises(OperationalError, match=f"gain access to {network / 'secret'},"):
-        check_access_is_approved(build_books(network), (), root)
+        check_new_paths(build_books(network), (), root)
 
 
 @pytest.mark.parametrize("build", [build_books, build_gateway])
@@ -120,4 +120,4 @@ def test_settings_that_no_service_can_write_are_trusted(root, network):
     change_books_setting(network, "token", "../secret")
     service = build_books(network)
     assert network / "secret" in service.private
-    check_access_is_approved(service, (), root)
+    check_new_paths(service, (), root)
