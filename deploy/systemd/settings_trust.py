@@ -34,7 +34,8 @@ def check_new_paths(service: Service, allowed: Collection[Path], root: Path) -> 
         paths = tuple(path for path in paths if path in service.books_paths)
     installed = [unit for unit in units if unit.name == service.unit]
     holders = installed or [unit for unit, _ in exposures]
-    folders = [file.parent for file in files]
+    # The settings themselves name the other files, and so could choose their folders.
+    folders = [file.parent for file in files if file in (service.config, service.books_config)]
     new_paths = [
         str(path)
         for path in dict.fromkeys(paths)

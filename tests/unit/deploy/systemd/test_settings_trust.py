@@ -87,6 +87,15 @@ def test_new_path_in_writable_settings_needs_confirmation(root, network, build, 
     check_new_paths(build(network), [network / path], root)
 
 
+def test_settings_cannot_choose_the_folder_that_needs_no_confirmation(root, network):
+    install_service(build_books(network), root)
+    install_service(build_gateway(network), root)
+    change_books_setting(network, "token", "../secret")
+    change_books_setting(network, "issuers", ".")
+    with pytest.raises(OperationalError, match=f"--allow {network / 'secret'}"):
+        check_new_paths(build_gateway(network), (), root)
+
+
 def test_books_service_cannot_uncover_the_key_that_its_user_owns(root, network):
     install_service(build_books(network), root)
     install_service(build_gateway(network), root)
