@@ -1,20 +1,31 @@
-"""Finds the parties of the payment that an incoming return repays. A pacs.004 need not name any."""
+"""Finds the parties of the payment that a return repays. A pacs.004 need not name any."""
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from sqlalchemy import select
+from sqlalchemy import Connection, select
 
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.values import Return
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import derive_return_ids, ids_for_uetr, parse_uetr_id
 from tallystick.services.compliance.screening.hits import ScreenedParty
 from tallystick.services.compliance.screening.requests import LOST_NAMES
+from tallystick.services.compliance.screening.stopped_payments import find_ordered_returns
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.ledger import id_suffixes
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
+from tallystick.services.iso.messages.data_subjects import referenced_uetrs
 from tallystick.services.iso.messages.payment_status import SETTLED
 from tallystick.services.iso.screening.named_parties import extract_parties, names_both_customers
 from tallystick.services.iso.store import message_store
-from tallystick.services.iso.store.interbank_store import Key, Side, decrypt_messages, fetch_rows
+from tallystick.services.iso.store.interbank_store import (
+    Key,
+    Side,
+    State,
+    decrypt_messages,
+    fetch_rows,
+)
+from tallystick.services.iso.store.original_payments import read_received_messages
 from tallystick.services.personal_data.vault import Vault
 
 Originals = Mapping[bytes, tuple[ScreenedParty, ...]]
@@ -43,6 +54,32 @@ def read_originals(
                 parties = (ScreenedParty(f"Payment {parsed.uetr}", LOST_NAMES.role),)
         originals[bytes(item.payment)] = parties
     return originals
+
+
+def read_delivered_parties(
+    connection: Connection, vault: Vault, bank: int, message: Message
+) -> tuple[ScreenedParty, ...]:
+    """Return the parties of the payment that the hub has received, and returns with this message.
+
+    Another message has none, and neither has a return that officers have ordered.
+    """
+    if not isinstance(message.content, Return):
+        return ()
+    uetrs_by_id = {
+        id_: uetr
+        for uetr in referenced_uetrs(message.content)
+        for id_ in filter(derive_return_ids, ids_for_uetr(uetr))
+    }
+    rows = read_received_messages(connection, uetrs_by_id).values()
+    delivered = decrypt_messages(vault, [row for row in rows if row.state is State.ENDED])
+    payments = [item for item in delivered if isinstance(item, AnnouncedPayment)]
+    ordered = find_ordered_returns(connection, bank, [item.payment for item in payments])
+    return tuple(
+        party
+        for item in payments
+        if (item.payer, item.payment) not in ordered
+        for party in extract_parties(item.document)
+    )
 
 
 def _read_resent_documents(

@@ -44,8 +44,14 @@ from tallystick.services.iso.screening.customer_sides import mark_customers
 from tallystick.services.iso.screening.delivery_gate import DeliveryGate
 from tallystick.services.iso.screening.listed_debtors import ListedDebtors
 from tallystick.services.iso.screening.named_parties import extract_parties, names_both_customers
+from tallystick.services.iso.screening.returned_parties import read_delivered_parties
 from tallystick.services.iso.store.message_store import MessageRow
-from tallystick.services.iso.store.stored_messages import encrypt_messages, split_subject_ids
+from tallystick.services.iso.store.original_payments import read_original_subjects
+from tallystick.services.iso.store.stored_messages import (
+    NewMessage,
+    encrypt_messages,
+    split_subject_ids,
+)
 from tallystick.services.personal_data.vault import SubjectErased, Vault
 from tallystick.services.sql.changes import Topic
 from tallystick.services.sql.connections import Database
@@ -156,17 +162,29 @@ class MessageScreening:
         """
         payments, now_ms = filter(is_payment_message, salvage_messages(chunks)), self._now_ms()
 
-        def build_requests() -> list[ScreeningRequest]:
-            batch, requests = list(islice(payments, REFUSED_BATCH_SIZE)), []
-            for row, message in zip(encrypt_messages(self._vault, batch, {}), batch, strict=True):
+        def read_batch() -> list[Message]:
+            return list(islice(payments, REFUSED_BATCH_SIZE))
+
+        def build_requests(
+            connection: Connection, batch: Sequence[Message], rows: Sequence[NewMessage]
+        ) -> list[ScreeningRequest]:
+            requests = []
+            for row, message in zip(rows, batch, strict=True):
                 key = attempt_request_key(payer, derive_conflict_key(row.key, message))
-                names = row.people, mark_customers(message.name, extract_parties(message.canonical))
+                original = read_delivered_parties(connection, self._vault, self._bank, message)
+                parties = mark_customers(message.name, extract_parties(message.canonical), original)
+                names = row.people, parties
                 requests.append(ScreeningRequest(key, self._bank, payer, None, now_ms, *names))
             return requests
 
-        if await self._database.read(list_versions, self._bank):
-            while requests := await asyncio.to_thread(build_requests):
-                await self._database.write_durably(add_requests, self._vault, requests)
+        if not await self._database.read(list_versions, self._bank):
+            return
+        while batch := await asyncio.to_thread(read_batch):
+            contents = (message.content for message in batch)
+            subjects = await read_original_subjects(self._database, contents)
+            rows = await asyncio.to_thread(encrypt_messages, self._vault, batch, subjects)
+            requests = await self._database.read(build_requests, batch, rows)
+            await self._database.write_durably(add_requests, self._vault, requests)
 
     def add_attempts(
         self, connection: Connection, payer: bytes, payments: Sequence[tuple[MessageRow, Message]]
@@ -178,10 +196,11 @@ class MessageScreening:
         self, connection: Connection, payer: bytes, payments: Sequence[tuple[MessageRow, Message]]
     ) -> None:
         """Have the parties of these unpaid messages screened, whatever their earlier results."""
-        requests = [
-            self._build_request(attempt_request_key(payer, row.key), row, message, self._now_ms())
-            for row, message in payments
-        ]
+        requests = []
+        for row, message in payments:
+            key = attempt_request_key(payer, row.key)
+            original = read_delivered_parties(connection, self._vault, self._bank, message)
+            requests.append(self._build_request(key, row, message, self._now_ms(), *original))
         add_requests(connection, self._vault, requests)
 
     def find_unnamed_ids(

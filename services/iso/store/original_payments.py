@@ -1,7 +1,7 @@
-"""Looks up the data subjects of the payments that returns, recalls and status reports refer to."""
+"""Looks up the payments that returns, recalls and status reports refer to."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 
 from sqlalchemy import Connection, select
 
@@ -33,19 +33,19 @@ def _read_data_subjects(connection: Connection, uetrs: set[str]) -> SubjectsByUe
     people: dict[str, list[PersonId]] = defaultdict(list)
     for id_, row in message_store.find_messages(connection, ids).items():
         people[ids[id_]] += split_subject_ids(row.people)
-    banks = connection.scalars(select(HUB_CARDS.c.bank)).all()
-    for key, received in _read_received_messages(connection, banks, ids).items():
+    for key, received in read_received_messages(connection, ids).items():
         people[ids[key.id]] += received.people
     return people
 
 
-def _read_received_messages(
-    connection: Connection, banks: Sequence[int], uetrs_by_id: Mapping[bytes, str]
+def read_received_messages(
+    connection: Connection, uetrs_by_id: Mapping[bytes, str]
 ) -> dict[interbank_store.Key, interbank_store.Row]:
     """Return the messages with these ids that other banks have sent.
 
     If a UETR has a first attempt, only its senders are searched for later attempts.
     """
+    banks = connection.scalars(select(HUB_CARDS.c.bank)).all()
     first_ids = {derive_attempt_id(id_, 1) for id_ in uetrs_by_id}
     keys = [
         interbank_store.Key(interbank_store.Side.RECEIVED, bank, id_)
