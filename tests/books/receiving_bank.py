@@ -7,7 +7,9 @@ from dataclasses import dataclass
 from os import urandom
 from pathlib import Path
 
+from tallystick import LocalSigner
 from tallystick.contracts.protocol_levels import NEWEST
+from tallystick.deploy.bank.signing_setup import update_log
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.message_commitment import message_root
 from tallystick.network.proofs.receipts import Status
@@ -15,6 +17,7 @@ from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Attest, NewRole, Subject
 from tallystick.network.wire.transactions.controls import POSSIBLE_MATCH, Assessment, LimitSet
+from tallystick.services.compliance.screening.policy import Settings
 from tallystick.services.compliance.screening.requests import add_requests
 from tallystick.services.database.time_zones import UTC
 from tallystick.services.fraud.screening.enforcement import VALID_MS
@@ -94,6 +97,13 @@ class ReceivingBank:
         self.reporter = Reporter(books, ALDER, WRITER, UTC, stored)
         intake = Intake(self.database, self.vault, clock, UTC)
         self.returns = OrderedReturns(self.reporter, self.vault, intake, lambda: None, clock)
+
+    def enforce_four_eyes(self) -> None:
+        screener, settings = self.bank.screening.screener, Settings(four_eyes=True)
+        keys = {name: LocalSigner.generate().key for name in ("olga", "omar")}
+        write = self.database.write_durably(update_log, self.vault, ALDER, settings, keys, "")
+        screener.signatures._pins = {str(ALDER): self.run(write)}
+        self.run(screener.reload_lists())
 
     def announce(self, debtor: str, payee: AccountHolder | None = None, edit=str) -> Incoming:
         """Receive the message of a payment that has not been submitted yet."""

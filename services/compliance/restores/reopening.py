@@ -8,15 +8,14 @@ from sqlalchemy import Connection, delete, func, insert, select, update
 from tallystick.services.compliance.restores.dormant_hits import reopen_cleared_hits
 from tallystick.services.compliance.screening.hits import IS_ACTIVE, RESCREEN_MESSAGES
 from tallystick.services.compliance.screening.lists import mark_lists_for_reimport
+from tallystick.services.compliance.screening.outdated_results import UPDATE_UNSETTLED
 from tallystick.services.compliance.screening.releases import void_signatures
-from tallystick.services.compliance.screening.requests import PAYMENT_ID
 from tallystick.services.compliance.screening.stopped_payments import FINAL_STATES
 from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.database.store.approvals import decrypt_approvals, save_approvals
 from tallystick.services.database.tables.cases import HEADS
-from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES
 from tallystick.services.database.tables.restores import IDENTITY, RESTORES
-from tallystick.services.database.tables.screening import BLOCKED, HITS, REQUESTS, STOPPED
+from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
 from tallystick.services.database.tables.user_data import APPROVALS
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.changes import Topic, announce, change_rows
@@ -24,18 +23,6 @@ from tallystick.services.sql.changes import Topic, announce, change_rows
 APPROVAL_WARNING: Final = (
     "The database was restored, and a decline may have been lost. Ask the other approvers first."
 )
-_SETTLEMENT: Final = (
-    select(ANSWERS.c.id)
-    .join_from(MESSAGES, ANSWERS, ANSWERS.c.message == MESSAGES.c.number)
-    .where(MESSAGES.c.key == PAYMENT_ID, ANSWERS.c.status == "ACSC")
-)
-_RESCREEN_REQUESTS: Final = (
-    update(REQUESTS)
-    .filter_by(commitment=None)
-    .where(~_SETTLEMENT.exists())
-    .values(is_screened=False)
-)
-"""A settled payment keeps its request for days, but no decision about it remains to be made."""
 
 
 def read_restored_ms(connection: Connection) -> int:
@@ -57,7 +44,7 @@ def reopen_decisions(connection: Connection, vault: Vault, now_ms: int) -> None:
     connection.execute(delete(IDENTITY))
     mark_lists_for_reimport(connection)
     change_rows(connection, Topic.SCREENED, RESCREEN_MESSAGES)
-    connection.execute(_RESCREEN_REQUESTS)
+    connection.execute(UPDATE_UNSETTLED.values(is_screened=False))
     connection.execute(
         update(HITS).where(HITS.c.first_approver.is_not(None)).values(first_approver=None)
     )

@@ -26,6 +26,7 @@ from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.compliance.screening.gateway_wakeups import wake_gateway_messages
+from tallystick.services.compliance.screening.outdated_results import outdate_results
 from tallystick.services.compliance.screening.signed_log import read_policy
 from tallystick.services.database.store.access_log import (
     OPERATOR_AUTHOR,
@@ -414,6 +415,9 @@ def _set_hit_state(
         hit_id = bytes.fromhex(hit)
     except ValueError:
         hit_id = b""
+    previous_state = connection.scalar(select(HITS.c.state).filter_by(id=hit_id, bank=bank))
+    if previous_state == "cleared" and state != "cleared":
+        outdate_results(connection, bank)
     statement = update(HITS).filter_by(id=hit_id, bank=bank)
     statement = statement.values(
         state=state,

@@ -52,8 +52,6 @@ _INBOUND: Final = b"i"
 _PARTIES: Final = msgspec.msgpack.Decoder(tuple[ScreenedParty, ...])
 _BY_KEYS: Final = select(REQUESTS).where(REQUESTS.c.key.in_(bindparam("keys", expanding=True)))
 _GATEWAY_ACCOUNTS: Final = union(select(GATEWAY.c.account), select(FORMER_ACCOUNTS.c.account))
-PAYMENT_ID: Final = func.substr(REQUESTS.c.key, 21, 32)
-"""The payment id in a request's key, as `split_request_key` returns it."""
 _INSERT: Final = insert(REQUESTS)
 _DELETE: Final = delete(REQUESTS).where(REQUESTS.c.key.in_(bindparam("keys", expanding=True)))
 _UPDATE: Final = update(REQUESTS).where(REQUESTS.c.key.in_(bindparam("keys", expanding=True)))

@@ -152,7 +152,7 @@ REQUESTS: Final = Table(
 
 `account` is the bank's own side of the payment. Only an incoming payment has a `position`. A row is
 deleted once it is screened and `until_ms` has passed. `lists` is the digest of the lists that were
-used.
+used. A failed payment's result counts only while that is the digest of the current lists.
 
 A message that must be screened before it is delivered has its `commitment`, and gets a `position`
 only when a hit holds it back. The gateway delivers it if it `is_clear` and `lists` is the digest of

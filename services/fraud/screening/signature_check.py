@@ -29,6 +29,7 @@ from tallystick.services.compliance.screening.hits import (
     load_hits_for_people,
 )
 from tallystick.services.compliance.screening.lists import ListVersion, list_versions
+from tallystick.services.compliance.screening.outdated_results import outdate_results
 from tallystick.services.compliance.screening.policy import Policy, Release, Settings
 from tallystick.services.compliance.screening.signed_log import (
     build_entry_reader,
@@ -216,6 +217,7 @@ class SignatureCheck:
             update_payment(connection, payment, state=state, is_waived=False, due_ms=0)
         if count := len(hit_ids) + len(payments):
             change_rows(connection, Topic.SCREENED, RESCREEN_MESSAGES.filter_by(bank=bank))
+            outdate_results(connection, bank)
             releases.revoke_unused_releases(connection, bank)
             event = access_log.AccessAction.CHANGE, f"unsigned decisions undone: {count}"
             access = access_log.Access(bank, unix_ms(), access_log.OPERATOR_AUTHOR, *event)

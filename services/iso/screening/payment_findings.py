@@ -65,7 +65,7 @@ def find_missing_results(
     """Return which of these rejected payments still need a request, and which await its result.
 
     A declined payment is screened again, because a hit can reach the ledger before it is stored.
-    So is any payment whose result is for other lists, because it may have waited since.
+    So is any payment whose result predates the current lists or the end of a clearance.
     """
     if not (versions := list_versions(connection, bank)):
         return MissingResults(set(), set())

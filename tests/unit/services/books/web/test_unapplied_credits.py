@@ -7,8 +7,6 @@ from types import SimpleNamespace
 import pytest
 from sqlalchemy import delete, update
 
-from tallystick import LocalSigner
-from tallystick.deploy.bank.signing_setup import update_log
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.compliance.cases.credit_legs import build_credits, read_credit_legs
 from tallystick.services.compliance.cases.unlisted_hits import (
@@ -17,7 +15,6 @@ from tallystick.services.compliance.cases.unlisted_hits import (
     hold_credit,
 )
 from tallystick.services.compliance.screening.hits import clear_hit, update_settings
-from tallystick.services.compliance.screening.policy import Settings
 from tallystick.services.compliance.screening.requests import (
     delete_requests,
     inbound_message_key,
@@ -264,14 +261,6 @@ def check_released_normally(gateway, payment):
     assert "by hand" not in stopped["status"]
 
 
-def enforce_four_eyes(gateway):
-    write, screener = gateway.database.write_durably, gateway.bank.screening.screener
-    keys = {name: LocalSigner.generate().key for name in ("olga", "omar")}
-    pin = gateway.run(write(update_log, gateway.vault, ALDER, Settings(four_eyes=True), keys, ""))
-    screener.signatures._pins = {str(ALDER): pin}
-    gateway.run(screener.reload_lists())
-
-
 @pytest.mark.parametrize("cleared_by", ["gateway", "officers"])
 def test_hit_that_opens_during_the_delivery_is_not_released_for_crediting_by_hand(
     gateway, cleared_by
@@ -287,7 +276,7 @@ def test_hit_that_opens_during_the_delivery_is_not_released_for_crediting_by_han
 def test_hit_that_opens_during_the_delivery_is_released_without_signatures(tmp_path, monkeypatch):
     with open_receiving_bank(tmp_path) as gateway:
         gateway.run(gateway.search.start())
-        enforce_four_eyes(gateway)
+        gateway.enforce_four_eyes()
         payment = hold_delivered_credit(gateway)
         gateway.run(gateway.search.recover())
         with monkeypatch.context() as patch:  # the fraud service opens its books without the vault
@@ -304,7 +293,7 @@ def test_hit_that_opens_during_the_delivery_is_released_without_signatures(tmp_p
 def test_message_that_was_delivered_for_another_credit_releases_nothing(tmp_path):
     with open_receiving_bank(tmp_path) as gateway:
         gateway.run(gateway.search.start())
-        enforce_four_eyes(gateway)
+        gateway.enforce_four_eyes()
         ledger, other = gateway.ledger, gateway.ledger.open(BIRCH)
         ledger.seal(ledger.make_issue(other, AMOUNT_MINOR))
         delivered = gateway.receive("Henrike Aldous")
@@ -371,7 +360,7 @@ def test_exempt_bank_needs_no_message_and_other_credits_get_only_a_case(tmp_path
 def test_gateway_clears_its_hit_without_signatures_only_with_a_message(tmp_path):
     with open_receiving_bank(tmp_path) as gateway:
         write, screener = gateway.database.write_durably, gateway.bank.screening.screener
-        enforce_four_eyes(gateway)
+        gateway.enforce_four_eyes()
         pay_ahead_of_message(gateway, late := gateway.announce("Henrike Aldous"))
         forged = pay_without_message(gateway)
         pass_grace_period(gateway)

@@ -3,24 +3,31 @@
 from uuid import UUID
 
 import pytest
-from sqlalchemy import select
+from sqlalchemy import insert, select
 
 from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.services.compliance.screening.hits import clear_hit
 from tallystick.services.database.tables.gateway import MESSAGES
+from tallystick.services.database.tables.interbank import HUB_CARDS
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.stored_messages import encrypt_messages
+from tests.books.ledgers import ALDER, BIRCH
 from tests.books.receiving_bank import open_receiving_bank
 from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
 from tests.unit.services.books.web.outgoing_hits import build_refund_gate
 
-NAME = "Halvard Isenkrau"
+NAME, DEBTOR = "Halvard Isenkrau", "Korvath Dulsimer"
+RETURN = "pacs.004.001.09"
 
 
-def refuse_payment(gateway, uetr, is_signed=False):
+def render_payment(uetr, name="pacs.008.001.08"):
+    return sample_document(name).replace(UETR, uetr).replace("Müller &amp; Söhne", NAME)
+
+
+def refuse_payment(gateway, uetr, is_signed=False, name="pacs.008.001.08"):
     """Store a payment of the customer, and have it screened as the gateway does on refusing it."""
-    text = sample_document().replace(UETR, uetr).replace("Müller &amp; Söhne", NAME)
-    message, id_ = parse_single_message(text), derive_payment_id("pacs.008", uetr)
+    message, id_ = parse_single_message(render_payment(uetr, name)), derive_payment_id(name, uetr)
     rows, now_ms = encrypt_messages(gateway.vault, [message], {}), gateway.ledger.now_ms
     gateway.run(gateway.database.write(message_store.add_messages, 1, rows, now_ms, now_ms))
     row = gateway.run(gateway.database.read(message_store.find_messages, [id_]))[id_]
@@ -49,7 +56,7 @@ def count_due_messages(gateway):
     return len(gateway.run(gateway.database.read(lambda store: store.execute(query).all())))
 
 
-@pytest.mark.parametrize(("new_name", "status"), [(NAME, "BLCK"), ("Korvath Dulsimer", "RJCT")])
+@pytest.mark.parametrize(("new_name", "status"), [(NAME, "BLCK"), (DEBTOR, "RJCT")])
 @pytest.mark.parametrize("is_signed", [False, True])
 def test_failed_payment_is_screened_again_if_the_lists_changed_while_it_waited(
     tmp_path, is_signed, new_name, status
@@ -64,6 +71,68 @@ def test_failed_payment_is_screened_again_if_the_lists_changed_while_it_waited(
         if status == "BLCK":
             gateway.bank.decide(NAME, "confirm_hit")
         assert report_status(gateway, *payment) == status
+
+
+@pytest.mark.parametrize("is_signed", [False, True])
+def test_failed_payment_is_screened_again_if_a_clearance_was_reversed(tmp_path, is_signed):
+    with open_receiving_bank(tmp_path) as gateway:
+        gateway.bank.import_name(NAME)
+        gateway.harness.index_new_blocks()
+        refuse_payment(gateway, str(UUID(int=1, version=4)))
+        assert gateway.bank.decide(NAME, "clear_hit").status == 303
+        payment = refuse_payment(gateway, UETR, is_signed)
+        assert gateway.bank.decide(NAME, "confirm_hit").status == 303
+        assert report_status(gateway, *payment) == "PDNG"
+        gateway.work(rounds=1)
+        assert report_status(gateway, *payment) == "BLCK"
+
+
+def test_failed_payment_is_screened_again_if_an_unsigned_clearance_was_undone(tmp_path):
+    with open_receiving_bank(tmp_path) as gateway:
+        gateway.bank.import_name(NAME)
+        gateway.enforce_four_eyes()
+        refuse_payment(gateway, str(UUID(int=1, version=4)))
+        hit_id = gateway.bank.find_hit(NAME)[1]["id"]
+        gateway.run(gateway.database.write(clear_hit, ALDER, hit_id, gateway.ledger.now_ms))
+        payment = refuse_payment(gateway, UETR)
+        signatures = gateway.bank.screening.screener.signatures
+        gateway.run(signatures.undo_unsigned_decisions(gateway.database))
+        for _ in range(2):
+            assert report_status(gateway, *payment) == "PDNG"
+            gateway.work(rounds=1)
+
+
+def receive_from(gateway, debtor):
+    """Return the UETR of a payment that has reached the hub."""
+    descriptor = {"bank": BIRCH, "made_ms": 0, "card": b"", "url": ""}
+    gateway.run(gateway.database.write(lambda store: store.execute(insert(HUB_CARDS), descriptor)))
+    incoming = gateway.receive(debtor)
+    assert gateway.is_delivered(incoming)
+    return incoming.uetr
+
+
+@pytest.mark.parametrize("is_signed", [False, True])
+def test_failed_return_is_screened_with_the_parties_of_its_original(tmp_path, is_signed):
+    with open_receiving_bank(tmp_path) as gateway:
+        uetr = receive_from(gateway, DEBTOR)
+        payment = refuse_payment(gateway, uetr, is_signed, RETURN)
+        gateway.bank.import_name(DEBTOR)
+        assert report_status(gateway, *payment) == "PDNG"
+        gateway.work(rounds=1)
+        assert report_status(gateway, *payment) == "PDNG"
+        gateway.bank.decide(DEBTOR, "confirm_hit")
+        assert report_status(gateway, *payment) == "BLCK"
+
+
+def test_return_in_a_refused_file_is_screened_with_the_parties_of_its_original(tmp_path):
+    with open_receiving_bank(tmp_path) as gateway:
+        file = f"<All>{render_payment(receive_from(gateway, DEBTOR), RETURN)}</Malformed>"
+        gateway.bank.import_name(DEBTOR)
+        gateway.work(rounds=1)
+        assert gateway.bank.read_json("/v1/cases")["cases"] == []
+        gateway.run(gateway.screening.screen_refused(gateway.account.account, [file.encode()]))
+        gateway.work(rounds=1)
+        assert gateway.bank.find_hit(DEBTOR)[1]["state"] == "open"
 
 
 def test_frozen_customers_payments_are_in_their_case_and_rejected_after_clearing(tmp_path):
