@@ -65,7 +65,7 @@ def read_delivered_parties(
     """
     if not isinstance(message.content, Return):
         return ()
-    uetrs_by_id = {
+    uetrs_by_id: dict[bytes, str] = {
         id_: uetr
         for uetr in referenced_uetrs(message.content)
         for id_ in filter(derive_return_ids, ids_for_uetr(uetr))
