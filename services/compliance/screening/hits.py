@@ -416,8 +416,6 @@ def _set_hit_state(
     except ValueError:
         hit_id = b""
     previous_state = connection.scalar(select(HITS.c.state).filter_by(id=hit_id, bank=bank))
-    if previous_state == "cleared" and state != "cleared":
-        outdate_results(connection, bank)
     statement = update(HITS).filter_by(id=hit_id, bank=bank)
     statement = statement.values(
         state=state,
@@ -436,6 +434,8 @@ def _set_hit_state(
         payments.values(due_ms=0, is_waived=False, approved_action=None, first_approver=None)
     )
     wake_gateway_messages(connection, hit_id, now_ms)
+    if previous_state == "cleared" and state != "cleared":
+        outdate_results(connection, bank)  # last, because the gateway locks messages first
 
 
 def _encrypt_hit(vault: Vault, hit: Hit) -> dict[str, bytes]:

@@ -192,6 +192,9 @@ class BackgroundScreening:
         def write_findings(connection: Connection) -> None:
             record_findings(connection, self._vault, findings, self._clock_ms())
             for bank, bank_lists in lists.items():
+                outgoing = [item for item in findings if item.bank == bank and item.request_key]
+                # This raises for an unsigned clearance, which is undone before the next try.
+                self._screener.read_party_states(connection, outgoing)
                 keys = [request.key for request in requests if request.bank == bank]
                 screening_requests.mark_screened(connection, keys, bank_lists.digest)
 
