@@ -84,6 +84,11 @@ class ScreeningRequest(NamedTuple):
     """False if a data subject's key is gone, so that `parties` is empty."""
 
     @property
+    def is_complete(self) -> bool:
+        """Whether a result without a hit proves that the payment is clear."""
+        return self.is_readable and LOST_NAMES not in self.parties
+
+    @property
     def has_lost_names(self) -> bool:
         """Whether a party stands for names that the gateway does not have."""
         return any(party.role == LOST_NAMES.role for party in self.parties)

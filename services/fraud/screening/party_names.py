@@ -13,7 +13,6 @@ from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.services.compliance.screening import requests as screening_requests
 from tallystick.services.compliance.screening.hits import ScreenedParty
 from tallystick.services.compliance.screening.requests import (
-    LOST_NAMES,
     ScreeningRequest,
     list_gateway_accounts,
     outgoing_request_key,
@@ -130,7 +129,7 @@ def _find_missing_messages(
 
     The gateway derives every id from a UETR, so any other id marks a payment as the bank's own.
     """
-    keys = {item.key for item in stored if not item.is_readable or LOST_NAMES in item.parties}
+    keys = {item.key for item in stored if not item.is_complete}
     message_keys = {request.key for request in stored if _has_message(request)}
     unnamed = [
         item for item in payments if item.request_key not in message_keys and parse_uetr_id(item.id)

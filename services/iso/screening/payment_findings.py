@@ -75,7 +75,7 @@ def find_missing_results(
     ]
     outdated_keys = find_outdated_keys(connection, keys, compute_lists_digest(versions))
     requests = load_requests(connection, vault, set(keys) - outdated_keys)
-    requested = {split_request_key(request.key)[1] for request in requests if request.is_readable}
+    requested = {split_request_key(request.key)[1] for request in requests if request.is_complete}
     attempts = {id_: list_attempts_up_to(id_) for id_ in rejections}
     all_keys = (
         build_key(payer, attempt)

@@ -12,7 +12,8 @@ from tallystick.services.compliance.screening.hits import ScreenedParty
 from tallystick.services.compliance.screening.requests import LOST_NAMES
 from tallystick.services.compliance.screening.stopped_payments import find_ordered_returns
 from tallystick.services.database.read_snapshot import ReadSnapshot
-from tallystick.services.database.tables.ledger import id_suffixes
+from tallystick.services.database.tables.ledger import define_generation_tables, id_suffixes
+from tallystick.services.database.tables.permanent import GENERATIONS
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.messages.data_subjects import referenced_uetrs
 from tallystick.services.iso.messages.payment_status import SETTLED
@@ -35,9 +36,7 @@ Originals = Mapping[bytes, tuple[ScreenedParty, ...]]
 def read_originals(
     snapshot: ReadSnapshot, vault: Vault, bank: int, payments: Iterable[AnnouncedPayment]
 ) -> Originals:
-    """Return the parties behind the returns among a bank's payments. Lost ones are replaced by a
-    party that is always a hit, so that officers decide.
-    """
+    """Return the parties behind the returns among a bank's payments, or stand-ins for them."""
     connection, ledger, originals = snapshot.connection, snapshot.tables.payments.c, {}
     for item in payments:
         if not item.name.startswith("pacs.004") or not (parsed := parse_uetr_id(item.payment)):
@@ -51,7 +50,7 @@ def read_originals(
             query = select(ledger.request).filter_by(status=int(Status.SETTLED))
             query = query.where(ledger.id_end.in_(id_suffixes(ids)), ledger.id.in_(ids))
             if {any(root or b"") for root in connection.scalars(query)} != {False}:  # had a message
-                parties = (ScreenedParty(f"Payment {parsed.uetr}", LOST_NAMES.role),)
+                parties = (_describe_lost_parties(parsed.uetr),)
         originals[bytes(item.payment)] = parties
     return originals
 
@@ -70,16 +69,43 @@ def read_delivered_parties(
         for uetr in referenced_uetrs(message.content)
         for id_ in filter(derive_return_ids, ids_for_uetr(uetr))
     }
-    rows = read_received_messages(connection, uetrs_by_id).values()
-    delivered = decrypt_messages(vault, [row for row in rows if row.state is State.ENDED])
-    payments = [item for item in delivered if isinstance(item, AnnouncedPayment)]
-    ordered = find_ordered_returns(connection, bank, [item.payment for item in payments])
-    return tuple(
-        party
-        for item in payments
-        if (item.payer, item.payment) not in ordered
-        for party in extract_parties(item.document)
+    rows = list(read_received_messages(connection, uetrs_by_id).values())
+    ordered = find_ordered_returns(connection, bank, uetrs_by_id)
+    parties: list[ScreenedParty] = []
+    stored = set[tuple[bytes, bytes]]()
+    for row, item in zip(rows, decrypt_messages(vault, rows), strict=True):
+        if isinstance(item, AnnouncedPayment):
+            stored.add((item.payer, item.payment))
+            if row.state is State.ENDED and (item.payer, item.payment) not in ordered:
+                parties += extract_parties(item.document)
+    if not names_both_customers(extract_parties(message.canonical)):
+        lost = _find_credits_with_messages(connection, bank, [*uetrs_by_id]) - stored - ordered
+        parties += (_describe_lost_parties(uetrs_by_id[id_]) for _, id_ in lost)
+    return tuple(parties)
+
+
+def _find_credits_with_messages(
+    connection: Connection, bank: int, ids: Sequence[bytes]
+) -> set[tuple[bytes, bytes]]:
+    """Return the payer and id of those of these payments from other banks that had a message."""
+    generation = select(GENERATIONS.c.number).filter_by(state="current")
+    tables = define_generation_tables(connection.execute(generation).scalar_one())
+    ledger, payer, payee = tables.payments.c, tables.accounts.alias(), tables.accounts.alias()
+    query = select(payer.c.account, ledger.id, ledger.request).where(
+        ledger.id_end.in_(id_suffixes(ids)),
+        ledger.id.in_(ids),
+        ledger.status == int(Status.SETTLED),
+        payer.c.number == ledger.payer,
+        payer.c.participant != bank,
+        payee.c.number == ledger.payee,
+        payee.c.participant == bank,
     )
+    return {(account, id_) for account, id_, root in connection.execute(query) if any(root or b"")}
+
+
+def _describe_lost_parties(uetr: str) -> ScreenedParty:
+    """Return a party that is always a hit, so that officers decide."""
+    return ScreenedParty(f"Payment {uetr}", LOST_NAMES.role)
 
 
 def _read_resent_documents(

@@ -211,8 +211,7 @@ class MessageScreening:
             return set()
         keys = [outgoing_request_key(payer, id_) for id_ in ids]
         stored = load_requests(connection, self._vault, keys)
-        named = (item for item in stored if item.is_readable and LOST_NAMES not in item.parties)
-        return set(ids) - {split_request_key(request.key)[1] for request in named}
+        return set(ids) - {split_request_key(item.key)[1] for item in stored if item.is_complete}
 
     def add_outgoing_requests(
         self,

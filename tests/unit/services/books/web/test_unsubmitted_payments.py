@@ -1,14 +1,17 @@
 """Officers see, and can release, the blocked payments that the gateway never submitted."""
 
+from unittest.mock import patch
 from uuid import UUID
 
 import pytest
-from sqlalchemy import insert, select
+from sqlalchemy import delete, insert, select
 
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.compliance.screening.hits import clear_hit
+from tallystick.services.compliance.screening.requests import LOST_NAMES
 from tallystick.services.database.tables.gateway import MESSAGES
-from tallystick.services.database.tables.interbank import HUB_CARDS
+from tallystick.services.database.tables.interbank import HUB_CARDS, PASSED
+from tallystick.services.fraud.screening.signature_check import NotSigned
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.stored_messages import encrypt_messages
@@ -25,17 +28,22 @@ def render_payment(uetr, name="pacs.008.001.08"):
     return sample_document(name).replace(UETR, uetr).replace("Müller &amp; Söhne", NAME)
 
 
-def refuse_payment(gateway, uetr, is_signed=False, name="pacs.008.001.08"):
+def refuse_payment(gateway, *arguments, **options):
     """Store a payment of the customer, and have it screened as the gateway does on refusing it."""
+    payment = store_refused_payment(gateway, *arguments, **options)
+    gateway.work(rounds=1)
+    return payment
+
+
+def store_refused_payment(gateway, uetr, is_signed=False, name="pacs.008.001.08", original=()):
     message, id_ = parse_single_message(render_payment(uetr, name)), derive_payment_id(name, uetr)
     rows, now_ms = encrypt_messages(gateway.vault, [message], {}), gateway.ledger.now_ms
     gateway.run(gateway.database.write(message_store.add_messages, 1, rows, now_ms, now_ms))
     row = gateway.run(gateway.database.read(message_store.find_messages, [id_]))[id_]
     if is_signed:
-        request = gateway.account.account, [(row, message)], 2**60, {id_: ()}
+        request = gateway.account.account, [(row, message)], 2**60, {id_: original}
         gateway.run(gateway.database.write(gateway.screening.add_outgoing_requests, *request))
     assert report_status(gateway, row, message) == "PDNG"
-    gateway.work(rounds=1)
     return row, message
 
 
@@ -87,15 +95,35 @@ def test_failed_payment_is_screened_again_if_a_clearance_was_reversed(tmp_path, 
         assert report_status(gateway, *payment) == "BLCK"
 
 
-def test_failed_payment_is_screened_again_if_an_unsigned_clearance_was_undone(tmp_path):
+def plant_unsigned_clearance(gateway):
+    """Clear the customer's hit in the database, and return the fraud service's signature check."""
+    gateway.bank.import_name(NAME)
+    gateway.enforce_four_eyes()
+    refuse_payment(gateway, str(UUID(int=1, version=4)))
+    hit_id = gateway.bank.find_hit(NAME)[1]["id"]
+    gateway.run(gateway.database.write(clear_hit, ALDER, hit_id, gateway.ledger.now_ms))
+    return gateway.bank.screening.screener.signatures
+
+
+def test_unsigned_clearance_allows_no_refund(tmp_path):
     with open_receiving_bank(tmp_path) as gateway:
-        gateway.bank.import_name(NAME)
-        gateway.enforce_four_eyes()
-        refuse_payment(gateway, str(UUID(int=1, version=4)))
-        hit_id = gateway.bank.find_hit(NAME)[1]["id"]
-        gateway.run(gateway.database.write(clear_hit, ALDER, hit_id, gateway.ledger.now_ms))
-        payment = refuse_payment(gateway, UETR)
-        signatures = gateway.bank.screening.screener.signatures
+        signatures = plant_unsigned_clearance(gateway)
+        payment = store_refused_payment(gateway, UETR)
+        with pytest.raises(NotSigned):
+            gateway.screen()
+        assert report_status(gateway, *payment) == "PDNG"
+        gateway.run(signatures.undo_unsigned_decisions(gateway.database))
+        gateway.work(rounds=1)
+        assert report_status(gateway, *payment) == "PDNG"
+        assert gateway.bank.find_hit(NAME)[1]["state"] == "open"
+
+
+def test_failed_payment_is_screened_again_if_a_clearance_loses_its_signatures(tmp_path):
+    with open_receiving_bank(tmp_path) as gateway:
+        signatures = plant_unsigned_clearance(gateway)
+        with patch.object(signatures, "_is_signed", return_value=True):
+            payment = refuse_payment(gateway, UETR)
+        signatures._sweeps.clear()  # an hour passes
         gateway.run(signatures.undo_unsigned_decisions(gateway.database))
         for _ in range(2):
             assert report_status(gateway, *payment) == "PDNG"
@@ -122,6 +150,25 @@ def test_failed_return_is_screened_with_the_parties_of_its_original(tmp_path, is
         assert report_status(gateway, *payment) == "PDNG"
         gateway.bank.decide(DEBTOR, "confirm_hit")
         assert report_status(gateway, *payment) == "BLCK"
+
+
+@pytest.mark.parametrize("is_signed", [False, True])
+def test_failed_return_of_a_lost_payment_waits_for_officers(tmp_path, is_signed):
+    with open_receiving_bank(tmp_path) as gateway:
+        uetr = receive_from(gateway, DEBTOR)
+        gateway.run(gateway.database.write(lambda store: store.execute(delete(PASSED))))
+        payment = refuse_payment(gateway, uetr, is_signed, RETURN, original=(LOST_NAMES,))
+        assert report_status(gateway, *payment) == "PDNG"
+        assert gateway.bank.decide(f"Payment {uetr}", "clear_hit").status == 303
+        assert report_status(gateway, *payment) == "RJCT"
+
+
+@pytest.mark.parametrize("is_received", [False, True])
+def test_failed_return_without_a_match_is_rejected(tmp_path, is_received):
+    with open_receiving_bank(tmp_path) as gateway:
+        uetr = receive_from(gateway, DEBTOR)
+        payment = refuse_payment(gateway, uetr if is_received else UETR, name=RETURN)
+        assert report_status(gateway, *payment) == "RJCT"
 
 
 def test_return_in_a_refused_file_is_screened_with_the_parties_of_its_original(tmp_path):
