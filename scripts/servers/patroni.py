@@ -331,7 +331,7 @@ def crash_machine(
     if name not in pids:
         raise ScriptError(f"no {target} is running; start it with ./scripts/services postgres --ha")
     _kill_machine(pids[name], directory.folder / name)
-    return [f"Killed {name} ({target}). To restart it: ./scripts/services postgres --ha"]
+    return [f"Killed {name} ({target}). To restart it, repeat the command that started it."]
 
 
 def _kill_machine(patroni_pid: int, data_folder: Path) -> None:
