@@ -20,9 +20,9 @@ from localnet.errors import ScriptError
 from localnet.network import OBSERVER, LocalNetwork, find_free_ports, run_tallystick
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-PREVIOUS_COMMIT = "f95818e"
-"""The commit of the previous release, 0.1.0."""
-PREVIOUS_VERSION = "0.1.0"
+PREVIOUS_COMMIT = "8afff9c43"
+"""The commit of the previous release, the only one that this release runs beside."""
+PREVIOUS_VERSION = "0.6.0"
 CURRENT_PYTHON = sys.executable
 
 AUDITOR = "auditor"
