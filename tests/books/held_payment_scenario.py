@@ -5,20 +5,11 @@ cancelled, one expired and one still held.
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from msgspec.structs import replace
-
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.receipts import Outcome
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import NewLimit, Ruling
-from tests.books.ledgers import (
-    ALDER,
-    BIRCH,
-    CAP_MINOR,
-    CENTRAL,
-    AccountHolder,
-    FakeLedger,
-    make_test_genesis,
-)
+from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, AccountHolder, FakeLedger
 
 MANUAL_REVIEW_RULE = 2
 """The number of the rule that sets the maximum amount for manual review."""
@@ -44,11 +35,7 @@ class HeldPaymentScenario:
 
 
 def people_decide(network: FakeLedger, limit_minor: int = 10**9) -> None:
-    """Upgrade the network to protocol level 3, and allow manual review of customers' USD payments
-    up to `limit_minor`.
-    """
-    network.raise_level(2)
-    network.raise_level(3)
+    """Allow manual review of customers' USD payments up to `limit_minor`."""
     (outcome,) = network.seal(
         network.changes(limits=(NewLimit(MANUAL_REVIEW_RULE, "USD", 2, limit_minor, 0, ZERO),))
     )
@@ -57,12 +44,13 @@ def people_decide(network: FakeLedger, limit_minor: int = 10**9) -> None:
 
 def build_held_payment_scenario(
     on_step: Callable[[FakeLedger], None] = lambda _: None,
+    level: int = NEWEST,
 ) -> HeldPaymentScenario:
     """Return a network in which one held payment ends in each way, the last by expiry.
 
     `on_step` is called before any payment is held, while all are held, and at the end.
     """
-    network = FakeLedger(replace(make_test_genesis(), governor=CENTRAL))
+    network = FakeLedger(level=level)
     alice, bob = network.open(ALDER), network.open(BIRCH)
     reviewer = network.get_root_holder(ALDER)
     network.seal(network.make_issue(alice, 100_000_00))

@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 
-from msgspec import structs
 from sqlalchemy import insert, update
 
 from localnet.waiting import TIMEOUT_S
@@ -50,7 +49,7 @@ from tallystick.services.iso.store.stored_messages import encrypt_messages
 from tallystick.services.sql.connections import Database
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.block_ranges import iter_encoded_ranges
-from tests.books.ledgers import ALDER, BIRCH, CENTRAL, FakeLedger, make_test_genesis
+from tests.books.ledgers import ALDER, BIRCH, FakeLedger
 from tests.books.page_client import PagesHarness
 from tests.sim.crypto import derive_spend_key
 from tests.unit.network.iso20022 import samples
@@ -91,8 +90,7 @@ def make_order(debtor, amount: int, creditor=BAKER, agent: str = "", name="pacs.
 class HubBank:
     def __init__(self, folder: Path, level: int = NEWEST) -> None:
         self.folder = folder
-        self.ledger = ledger = FakeLedger(structs.replace(make_test_genesis(), governor=CENTRAL))
-        ledger.upgrade_to(level)
+        self.ledger = ledger = FakeLedger(level=level)
         self.settlement, self.attester, self.checking, self.savings = (
             ledger.open(ALDER) for _ in range(4)
         )

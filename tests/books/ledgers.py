@@ -21,10 +21,8 @@ from typing import Any, Final
 from tallystick.common.errors import require_present
 from tallystick.contracts import Account
 from tallystick.contracts.protocol_levels import (
-    LEVEL_KEY,
     LEVELS,
     NEWEST,
-    decode_level,
     level_digest,
 )
 from tallystick.network.proofs.governance_records import RULES_KEY, Limit, decode_limits
@@ -72,6 +70,8 @@ from tests.sim.crypto import TransactionSigner, VoteKeys, derive_spend_public_ke
 
 START_MS: Final = 1_767_600_000_000
 """Monday, 5 January 2026, 08:00 UTC."""
+UPGRADE_BLOCKS: Final = NEWEST - 1
+"""The height of a new `FakeLedger`. A test's own blocks follow."""
 CENTRAL, ALDER, BIRCH, CEDAR = (ParticipantId(bank) for bank in (1, 2, 2**32 - 3, 4))
 """The banks. The central bank issues every asset, and each root account uses the key with its
 bank's number. One bank number is near the maximum, which PostgreSQL's ordinary integers cannot
@@ -136,13 +136,15 @@ def make_test_genesis() -> Genesis:
 class FakeLedger:
     """An in-memory network that finalises each block immediately.
 
-    Like a real network, it starts without blocks at level 1, because the books service learns the
-    level from the upgrade blocks. Call `upgrade_to()` unless the test is about an older level.
+    Like a real network, it begins with one block for each protocol upgrade, from which the books
+    service learns the level. They take the first milliseconds and leave `now_ms` as it is.
     """
 
     genesis: Genesis = field(default_factory=make_test_genesis)
     now_ms: int = START_MS
     """The current time. Increase it to let time pass."""
+    level: int = NEWEST
+    """The protocol level. Start at an older one only to test how history is read."""
     blocks: list[Block] = field(default_factory=list)
     """The blocks at heights 1 to n."""
     records: list[BlockRecord] = field(default_factory=list)
@@ -158,6 +160,8 @@ class FakeLedger:
         self._keys = VoteKeys(len(self.genesis.members), real=True)
         self._checker = BodyChecker(self.genesis)
         self._id_counter = 0
+        for next_level in range(2, self.level + 1):
+            self._order_upgrade(next_level, self.now_ms + next_level - 1)
 
     # -- blocks ------------------------------------------------------------------------------------
 
@@ -166,13 +170,16 @@ class FakeLedger:
         block and return the outcomes.
         """
         self.now_ms += 500
+        return self._seal_at(self.now_ms, transactions)
+
+    def _seal_at(self, time_ms: int, transactions: tuple[bytes, ...]) -> list[Outcome]:
         bodies = [self._check_transaction(raw) for raw in transactions]
         ledger = self.ledger
         parent, members = ledger.link, ledger.members
-        error = ledger.block_fault(parent, self.now_ms, bodies)
+        error = ledger.block_fault(parent, time_ms, bodies)
         if error is not None:
             raise AssertionError(f"no member would vote for this block: {error}")
-        layer = ledger.execute(parent, self.now_ms, members.ids[0], bodies)
+        layer = ledger.execute(parent, time_ms, members.ids[0], bodies)
         assert len(layer.bodies) == len(bodies), "the block exceeds its metered budget"
         ledger.apply(layer.link, self._make_certificate(layer.link, parent, layer.header.height))
         ledger.store.write([ledger.rows.drain()])  # type: ignore[attr-defined]
@@ -193,28 +200,29 @@ class FakeLedger:
 
     def upgrade_to(self, level: int = NEWEST) -> None:
         """Order each remaining protocol upgrade up to `level`, in one block each."""
-        current_level = decode_level(self.ledger.state.record(LEVEL_KEY)).number
-        for next_level in range(current_level + 1, level + 1):
-            self.raise_level(next_level)
+        assert self.level <= level, f"start with FakeLedger(level={level}) or lower"
+        for next_level in range(self.level + 1, level + 1):
+            self.now_ms += 500
+            self._order_upgrade(next_level, self.now_ms)
+        self.level = level
 
-    def raise_level(self, level: int = 2) -> None:
-        """Order a protocol upgrade for which all validators are ready. From the next block, level 2
-        allows limit changes and level 3 allows held payments.
-        """
+    def _order_upgrade(self, level: int, time_ms: int) -> None:
+        """Order a protocol upgrade for which all validators are ready."""
         chain, level_hash = self.ledger.chain, level_digest(LEVELS[level])
-        until_ms = self.now_ms + 60_000
+        until_ms = time_ms + 60_000
         message = ready_message(chain, 0, level, level_hash, until_ms)
         readiness = tuple(
             Ready(node, until_ms, self._keys.sign(node, message))
             for node in self.ledger.members.ids
         )
+        payment_id = sha256(b"level %d" % level).digest()
         unsigned = RaiseLevel(
-            **self._next_common_fields(self.get_root_holder(CENTRAL)),
+            **self._build_common_fields(self.get_root_holder(CENTRAL), payment_id),
             level=level,
             meaning=level_hash,
             ready=readiness,
         )
-        (outcome,) = self.seal(self.purse.sign(unsigned, CENTRAL))
+        (outcome,) = self._seal_at(time_ms, (self.purse.sign(unsigned, CENTRAL),))
         assert outcome.status == 1
 
     def changes(self, **fields: tuple[Any, ...]) -> bytes:
@@ -359,11 +367,16 @@ class FakeLedger:
         self, payer: AccountHolder, payment_id: bytes | None = None
     ) -> dict[str, object]:
         self._id_counter += 1
+        return self._build_common_fields(
+            payer, payment_id or sha256(b"id %d" % self._id_counter).digest()
+        )
+
+    def _build_common_fields(self, payer: AccountHolder, payment_id: bytes) -> dict[str, object]:
         return {
             "chain": self.ledger.chain,
             "lane": 0,
             "account": payer.account,
-            "id": PaymentId(payment_id or sha256(b"id %d" % self._id_counter).digest()),
+            "id": PaymentId(payment_id),
             "valid_until_ms": self.now_ms + 3_600_000,
             "payload_root": bytes(32),
         }
@@ -388,11 +401,11 @@ class EverydayScenario:
     """
 
 
-def build_everyday_scenario() -> EverydayScenario:
+def build_everyday_scenario(level: int = NEWEST) -> EverydayScenario:
     """Return a network with settled payments, and one rejected payment for each reason that
     customers and banks encounter.
     """
-    network = FakeLedger()
+    network = FakeLedger(level=level)
     alice, bob, carol = (network.open(bank) for bank in (ALDER, BIRCH, CEDAR))
     unknown_account, central = b"\x99" * 20, network.get_root_holder(CENTRAL)
     network.seal(
@@ -445,7 +458,12 @@ def _get_last_position(outcomes: list[Outcome]) -> tuple[int, int]:
 
 
 def build_random_ledger(
-    seed: int, blocks: int = 20, payments: int = 20, customer_count: int = 12, pause_ms: int = 0
+    seed: int,
+    blocks: int = 20,
+    payments: int = 20,
+    customer_count: int = 12,
+    pause_ms: int = 0,
+    level: int = NEWEST,
 ) -> FakeLedger:
     """Return a network with `blocks` blocks, each with up to `payments` random payments among
     `customer_count` customers.
@@ -454,7 +472,7 @@ def build_random_ledger(
     of the payments. `pause_ms` is the average extra time between blocks, in addition to the usual
     half second.
     """
-    rng, network = Random(seed), FakeLedger()
+    rng, network = Random(seed), FakeLedger(level=level)
     holders = [network.open(rng.choice((ALDER, BIRCH, CEDAR))) for _ in range(customer_count)]
     codes = ("EUR", "JPY", "USD")
     network.seal(

@@ -56,7 +56,6 @@ def start_bank_scenario() -> BankScenario:
     """Return a network in which Alder and Birch have funded customers."""
     scenario = BankScenario()
     fake_ledger = scenario.fake_ledger
-    fake_ledger.upgrade_to()
     fake_ledger.seal(
         *(fake_ledger.make_issue(holder, 900_00) for holder in (scenario.alice, scenario.shop))
     )

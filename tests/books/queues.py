@@ -30,7 +30,7 @@ from tallystick.network.wire.transactions.queues import (
     QueueAction,
     SetCalendar,
 )
-from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL, START_MS, AccountHolder
+from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL, START_MS, AccountHolder, FakeLedger
 from tests.books.settlement import DAY_MS, SettlementScenario
 
 HOUR_MS: Final = 3_600_000
@@ -55,14 +55,11 @@ class QueueScenario(SettlementScenario):
 
     payments: dict[str, bytes] = field(default_factory=dict)
     """The signed bytes of each named payment."""
-    level: int = NEWEST
-    """The protocol level at the start."""
 
     def __post_init__(self) -> None:
         self.central, self.alder, self.birch, self.cedar = (
             self.fake_ledger.get_root_holder(bank) for bank in (CENTRAL, ALDER, BIRCH, CEDAR)
         )
-        self.fake_ledger.upgrade_to(self.level)
 
     def wait(self, day: int, hour: float) -> None:
         """Make the next block have this time."""
@@ -115,7 +112,7 @@ def shared_queue_scenario() -> QueueScenario:
 
 
 def build_queue_scenario(final_level: int = NEWEST) -> QueueScenario:
-    scenario = QueueScenario(level=6)
+    scenario = QueueScenario(FakeLedger(level=6))
     network, banks = scenario.fake_ledger, (scenario.alder, scenario.birch, scenario.cedar)
     scenario.seal("calendar", scenario.make_set_calendar(*map(make_business_day, (5, 7, 8))))
     network.seal(

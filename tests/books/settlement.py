@@ -147,9 +147,8 @@ def shared_settlement_scenario() -> SettlementScenario:
 
 
 def build_settlement_scenario(level: int = NEWEST) -> SettlementScenario:
-    scenario = SettlementScenario()
+    scenario = SettlementScenario(FakeLedger(level=level))
     network = scenario.fake_ledger
-    network.upgrade_to(level)
     funded = scenario.alice, scenario.second, scenario.carol, network.get_root_holder(CENTRAL)
     network.seal(
         *(
