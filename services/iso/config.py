@@ -21,6 +21,7 @@ from tallystick.services.iso.messages.customer_limits import (
     normalize_customer_limits,
 )
 from tallystick.services.iso.messages.queue_terms import WAIT_MS_MAX
+from tallystick.services.iso.required_switches import find_switch_errors
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,8 +76,8 @@ class IsoConfig:
     """
 
     hand_over: bool = True
-    """Whether to send each payment's message to the payee's bank before submitting the payment. If
-    false, other banks see only the accounts and the amount.
+    """Must be true or absent. Each payment's message goes to the payee's bank before the payment
+    is submitted.
     """
     card: Path = Path("hub-card.json")
     """Path of this gateway's descriptor, by which other banks' gateways identify it."""
@@ -104,16 +105,14 @@ class IsoConfig:
     retried.
     """
     may_wait: bool = False
-    """Whether a payment that exceeds a limit is held for manual review, if the network allows
-    it.
+    """Must be true. It confirms that your hub expects `PDNG` for a payment that is held for manual
+    review.
     """
     hold_back_hits: bool = False
-    """Whether an incoming payment is delivered only after the fraud service has screened it, and a
-    rejection is reported only after the payment's sanctions hits are decided.
-    """
+    """Must be true. It confirms that your hub expects an incoming payment only after screening."""
     request_approval: bool = False
-    """Whether a payment above the signing limits of the gateway's key waits for an approver on the
-    Approvals page. If false, the payment is rejected with AM14.
+    """Must be true. It confirms that your hub expects `PDNG` for a payment that awaits an
+    approver.
     """
     hold_for_s: int = 0
     """Seconds after which a held payment expires. If 0, the network's maximum applies."""
@@ -141,8 +140,8 @@ class IsoConfig:
     group_entries_until: date | None = None
     """The last day on which entries are grouped. Set it to turn grouping off again."""
     message_grace_s: int = 5
-    """Seconds after which another bank's credit that has a UETR but no message opens a case. With
-    `hold_back_hits`, its amount is then blocked.
+    """Seconds after which another bank's credit that has a UETR but no message opens a case. Its
+    amount is then blocked.
     """
     banks_without_messages: tuple[str, ...] = ()
     """The names of the banks whose credits need no message. Their debtors are not screened."""
@@ -162,12 +161,12 @@ class IsoConfig:
     may offer such payments. The payment hub must answer each offer within seconds.
     """
     safe_refunds: bool = False
-    """Whether every `RJCT` allows a refund. Blocked funds then get `BLCK`, a conflicting duplicate
-    gets an admi.002, and credits to customers' ledger accounts are delivered as `credited`.
+    """Must be true. It confirms that your hub handles `BLCK`, an admi.002 for a payment and the
+    outbox kind `credited`.
     """
     fund_customer_returns: bool = False
     """Whether the bank pays its hub's return of a payment to a customer's ledger account, although
-    the customer keeps that money. Without `safe_refunds`, it always does.
+    the customer keeps that money.
     """
     withdrawal_bic: str = ""
     """An issuer's withdrawal BIC. A pacs.009 for it must pay the holder of the `issuer` role."""
@@ -194,7 +193,16 @@ _ACCOUNT: Final = re.compile(r"[0-9a-fA-F]{40}")
 
 def load_config(path: Path) -> IsoConfig:
     """Load a gateway's configuration file, raising an `OperationalError` that lists all errors."""
+    return load_settings(path, IsoConfig, _find_all_errors, normalize=normalize_customer_limits)
+
+
+def load_unconfirmed_config(path: Path) -> IsoConfig:
+    """Load a file like `load_config`, but accept missing switches, which the upgrade plan lists."""
     return load_settings(path, IsoConfig, _find_config_errors, normalize=normalize_customer_limits)
+
+
+def _find_all_errors(config: IsoConfig) -> list[str]:
+    return _find_config_errors(config) + find_switch_errors(config)
 
 
 def _find_config_errors(config: IsoConfig) -> list[str]:
@@ -232,11 +240,7 @@ def _find_config_errors(config: IsoConfig) -> list[str]:
         errors.append("message_grace_s must not be negative")
     if config.hold_for_s < 0:
         errors.append("hold_for_s must not be negative")
-    if config.hold_for_s and not config.may_wait:
-        errors.append("hold_for_s has no effect without may_wait = true")
     errors += [f"{setting}: {message}" for setting, message in config.limits.errors]
-    if not config.may_wait and any(limit.action == "hold" for limit in config.customer_limit):
-        errors.append('a customer_limit with action = "hold" requires may_wait = true')
     if config.deliver_to == "https" and not config.listen:
         errors.append('deliver_to = "https" requires a `listen` address')
     if (config.group_entries_until or date.max) < (config.group_entries_from or date.max):

@@ -1,0 +1,59 @@
+"""The switches that `iso.toml` must set to true, and what each one changes for the payment hub.
+
+They select no behaviour. Release 0.6.0 read an absent switch as false, so a file that has them all
+shows that its operator knows what the hub receives. The upgrade plan prints the same sentences.
+"""
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from tallystick.services.iso.config import IsoConfig
+
+SWITCH_EFFECTS: Final[Mapping[str, str]] = {
+    "safe_refunds": (
+        "Every RJCT allows a refund: blocked funds get BLCK, AM05 and AG03 come in an admi.002, an "
+        "invalid payment gets its own RJCT instead of refusing its file, and a credit to a "
+        "customer's ledger account arrives as `credited`, which the hub must not book and can "
+        "return only with fund_customer_returns."
+    ),
+    "hold_back_hits": (
+        "An incoming payment reaches the hub only after the bank's fraud service, which must be "
+        "running, has screened it and officers have cleared any hit; until then, the hub sees an "
+        "unapplied credit."
+    ),
+    "request_approval": (
+        "A payment above the signing limits of the gateway's key is PDNG until an approver "
+        "decides, instead of RJCT AM14."
+    ),
+    "may_wait": (
+        "A payment that needs a review is PDNG until a reviewer decides, instead of RJCT, and a "
+        "queued payment without RjctTm expires after hold_for_s instead of queue_for_s."
+    ),
+    "hand_over": (
+        "Each payment's message goes to the payee's bank first, so a payment gets RJCT if that "
+        "bank refuses it or cannot be reached, and the hub receives other banks' messages; the "
+        "banks must exchange descriptors with `iso descriptor` and `iso trust`."
+    ),
+}
+"""Each switch's effect on a hub that has run without it. Only `hand_over` is true if absent."""
+
+
+def find_missing_switches(config: "IsoConfig") -> list[str]:
+    """Return the names of the switches that are not true, in the order of `SWITCH_EFFECTS`."""
+    return [name for name in SWITCH_EFFECTS if not getattr(config, name)]
+
+
+def find_switch_errors(config: "IsoConfig") -> list[str]:
+    """Return one error that explains all missing switches and their remedy, or none."""
+    if not (missing := find_missing_switches(config)):
+        return []
+    lines = [
+        f"{', '.join(missing)} must be true, which changes what your payment hub receives:",
+        *(f"  {name}: {SWITCH_EFFECTS[name]}" for name in missing),
+        "With a bank.toml, run `tallystick bank setup`, which shows the upgrade plan. Otherwise "
+        "`tallystick books migrate --config BOOKS.toml` shows it. When your hub is certified, set "
+        "these lines above the first table of this file:",
+        *(f"  {name} = true" for name in missing),
+    ]
+    return ["\n".join(lines)]
