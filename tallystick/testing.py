@@ -13,7 +13,7 @@ LevelDB and consensus.
 Nothing is mocked. The participants are central-bank, which issues USD and EUR, and bank-a to
 bank-d. Each has a root account of tier 3 that starts empty. The fixture's network is shared by the
 whole test session; use `running_network` for a separate one. Either is ready to settle payments as
-soon as you get it. Only the fixtures require pytest.
+soon as you get it. Only the fixture requires pytest.
 """
 
 import itertools
@@ -85,6 +85,11 @@ class RunningNetwork(NetworkRunner):
         create_network(self.plan, unix_ms())
         super().__init__(folder)
 
+    def start(self) -> None:
+        """Start all validators, and bring the network to the latest protocol level."""
+        super().start()
+        self.raise_to_latest_level()
+
 
 @contextmanager
 def running_network(
@@ -92,7 +97,7 @@ def running_network(
     members: int = MEMBERS,
     engine: EngineName = "pbft",
     parameters: Parameters = DEFAULT_PARAMETERS,
-    latest_level: bool = False,
+    *,
     operators: int = 0,
 ) -> Iterator[RunningNetwork]:
     """Run a separate test network for the duration of a `with` block.
@@ -107,7 +112,6 @@ def running_network(
         members: The number of validators.
         engine: The consensus engine, "pbft" or "raft".
         parameters: The genesis parameters.
-        latest_level: Whether to start at the latest protocol level instead of level 1.
         operators: If not 0, the network is confidential. On a confidential network, `operators`
             replaces `members`: it sets the number of neutral operators (operator-a and so on), each
             of which runs one validator.
@@ -120,8 +124,6 @@ def running_network(
     network = RunningNetwork(folder, members, engine, parameters, operators)
     try:
         network.start()
-        if latest_level:
-            network.raise_to_latest_level()
         yield network
     finally:
         network.close()
@@ -131,20 +133,14 @@ if TYPE_CHECKING or find_spec("pytest") is not None:
     import pytest
 
     @pytest.fixture(scope="session")
-    def tallystick_network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-        """A pytest fixture with four real validators. All tests in the session share this network,
-        so give each test its own payment ids and accounts.
-        """
-        with running_network(tmp_path_factory.mktemp("tallystick") / "network") as network:
-            yield network
-
-    @pytest.fixture(scope="session")
     def tallystick_latest_network(
         tmp_path_factory: pytest.TempPathFactory,
     ) -> Iterator[RunningNetwork]:
-        """Like `tallystick_network`, but at the latest protocol level. Use this in new tests."""
+        """A pytest fixture with four real validators. All tests in the session share this network,
+        so give each test its own payment ids and accounts.
+        """
         folder = tmp_path_factory.mktemp("tallystick") / "network"
-        with running_network(folder, latest_level=True) as network:
+        with running_network(folder) as network:
             yield network
 
 

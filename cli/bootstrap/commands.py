@@ -104,20 +104,15 @@ def init(
             help="Delete a network that was previously created in DIR. Stop its nodes first.",
         ),
     ] = False,
-    latest_level: Annotated[
-        bool,
-        typer.Option(
-            "--latest-level",
-            help="Start at the latest protocol level instead of level 1. This runs the validators "
-            "briefly, so their ports must be free.",
-        ),
-    ] = False,
     vote_key: VoteKey = "",
     as_json: Json = False,
     operators: Operators = 0,
 ) -> None:
     """Create a test network in DIR that is ready to run on this machine: genesis document, node
     keys, wallets and tokens.
+
+    The validators run briefly to bring the network to the latest protocol level, so their ports
+    must be free.
 
     Use this network only for tests, because anyone with a copy of DIR can forge its receipts at any
     time. To found a network of separate institutions, start with `tallystick network charter`.
@@ -139,13 +134,8 @@ def init(
         vote_key_uri=vote_key,
         confidential=bool(operators),
     )
-    network = create_test_network(plan, force, latest_level)
+    network = create_test_network(plan, force)
     _print_created_network(plan, network, as_json)
-    if operators and not latest_level and not as_json:
-        typer.echo(
-            "\nThe root accounts' seeds are public until the network is at protocol level 7 and each"
-            "\nbank runs `tallystick account replace-seed`. --latest-level does both."
-        )
 
 
 def _count_validators(members: int, operators: int) -> int:

@@ -1,11 +1,13 @@
 """Creates a test network in a folder, replacing an earlier one only on request."""
 
 import shutil
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError, format_error
+from tallystick.deploy.local_network.foreground import run_validators
 from tallystick.deploy.local_network.network_init import (
     CREATED_PATHS,
     SETUP_MARKER,
@@ -18,8 +20,25 @@ from tallystick.node.storage.folder_lock import FolderLock
 from tallystick.wallet.errors import WalletError
 
 
-def create_test_network(plan: NetworkPlan, force: bool, latest_level: bool) -> CreatedNetwork:
-    """Create a network's files, or raise an error and leave none of them."""
+def create_test_network(plan: NetworkPlan, force: bool) -> CreatedNetwork:
+    """Create a network at the latest protocol level, or raise an error and leave no files.
+
+    A genesis document starts at level 1, so the validators run briefly to order the upgrades.
+    """
+    with _create_files(plan, force) as network, run_validators(plan.folder) as runner:
+        runner.raise_to_latest_level()
+    return network
+
+
+def create_unfinished_network(plan: NetworkPlan) -> None:
+    """Create a network that `foreground.finish_setup` upgrades and funds at its first start."""
+    with _create_files(plan, force=False):
+        (plan.folder / SETUP_MARKER).touch()
+
+
+@contextmanager
+def _create_files(plan: NetworkPlan, force: bool) -> Iterator[CreatedNetwork]:
+    """Create a network's files, and remove them again if that or the `with` block fails."""
     port_count = plan.port_count if plan.confidential else 2 * plan.members + 2
     if plan.base_port + port_count > 65_536:
         raise OperationalError(
@@ -35,24 +54,12 @@ def create_test_network(plan: NetworkPlan, force: bool, latest_level: bool) -> C
     except OSError as error:
         raise OperationalError(f"cannot create the network: {format_error(error)}") from None
     try:
-        network = create_network(plan, unix_ms())
-        if latest_level:
-            from tallystick.deploy.local_network.foreground import run_validators
-
-            with run_validators(plan.folder) as runner:
-                runner.raise_to_latest_level()
-    except (OSError, OperationalError, WalletError, KeyboardInterrupt) as error:
+        yield create_network(plan, unix_ms())
+    except BaseException as error:
         _remove_created_files(plan.folder)  # so that a retry finds the directory empty
-        if isinstance(error, KeyboardInterrupt):
-            raise
-        raise OperationalError(f"cannot create the network: {format_error(error)}") from None
-    return network
-
-
-def create_unfinished_network(plan: NetworkPlan) -> None:
-    """Create a network that `foreground.finish_setup` upgrades and funds at its first start."""
-    create_test_network(plan, force=False, latest_level=False)
-    (plan.folder / SETUP_MARKER).touch()
+        if isinstance(error, OSError | OperationalError | WalletError):
+            raise OperationalError(f"cannot create the network: {format_error(error)}") from None
+        raise
 
 
 def _prepare_folder(folder: Path, force: bool) -> None:

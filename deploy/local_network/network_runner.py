@@ -209,11 +209,11 @@ class NetworkRunner:
     def raise_level(self, level: int = 3) -> None:
         """Upgrade the network to a protocol level, one level at a time.
 
-        On a confidential network, level 7 is followed by `replace_public_seeds`.
+        Does nothing if the network has reached that level. On a confidential network, the upgrade
+        ends with `replace_public_seeds`.
 
         Args:
-            level: The target level, by default 3. Changing limits requires level 2, and holding
-                payments requires level 3.
+            level: The target level.
 
         Raises:
             ValueError: An upgrade transaction did not settle.
@@ -234,7 +234,6 @@ class NetworkRunner:
 
     def replace_public_seeds(self) -> None:
         """Give a secret seed to each root account that still has the one in the genesis file.
-        Requires protocol level 7.
 
         Raises:
             ValueError: A transaction did not settle.

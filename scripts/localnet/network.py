@@ -25,6 +25,7 @@ from urllib.parse import urlsplit
 from localnet.errors import ScriptError
 from localnet.process_usage import read_cpu_s, read_memory_mb
 from localnet.waiting import TIMEOUT_S, wait_until
+from tallystick.common.clock import unix_ms
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 
@@ -157,8 +158,8 @@ class LocalNetwork:
         vote_key: str = "",
         options: Sequence[str] = (),
     ) -> "LocalNetwork":
-        """Create a network in `folder`, which must not exist yet. See `network init` for the other
-        arguments, and for further `options`.
+        """Create a network at the newest protocol level in `folder`, which must not exist yet. See
+        `network init` for the other arguments, and for further `options`.
         """
         port = base_port or find_free_ports(2 * members + 4)
         settings = {
@@ -172,6 +173,17 @@ class LocalNetwork:
         flags = [f"--{name}={value}" for name, value in settings.items() if value]
         run_tallystick(folder.parent, "network", "init", str(folder), *flags, *options)
         return cls(folder, keep)
+
+    @classmethod
+    def init_at_genesis(cls, folder: Path, members: int = 4, **settings: Any) -> "LocalNetwork":
+        """Create a network whose nodes have never run, so that it has no data and is at protocol
+        level 1 until `start_all` raises it. `settings` are further fields of `NetworkPlan`.
+        """
+        from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
+
+        defaults: dict[str, Any] = {"banks": members, "base_port": find_free_ports(2 * members + 4)}
+        create_network(NetworkPlan(folder, members, **defaults | settings), unix_ms())
+        return cls(folder)
 
     @property
     def document(self) -> dict[str, Any]:
@@ -235,8 +247,8 @@ class LocalNetwork:
         return (self.folder / "tokens" / f"{principal}.jwt").read_text().strip()
 
     def disable_encryption(self) -> None:
-        """Disable encryption at rest, so that its cost can be measured. Call this before the first
-        start.
+        """Disable encryption at rest, so that its cost can be measured. Call this after
+        `init_at_genesis`, before the first start.
         """
         for name in [*self.members, OBSERVER]:
             config = self.node_folder(name) / "node.toml"
@@ -291,7 +303,7 @@ class LocalNetwork:
         self, observer: bool = True, timeout_s: float = TIMEOUT_S, level: int = NEWEST
     ) -> None:
         """Start every validator and, optionally, the observer, wait until all are ready, and
-        upgrade the network to protocol level `level`.
+        upgrade the network to protocol level `level` if it is below that.
         """
         names = [*self.members, OBSERVER] if observer else self.members
         for name in names:
@@ -302,7 +314,7 @@ class LocalNetwork:
 
     def raise_level(self, level: int = NEWEST) -> None:
         """Upgrade the running network as its governor, unless it has reached protocol level
-        `level`. `network init` creates a network at level 1.
+        `level`.
         """
         targets = [str(number) for number in range(max(self._fetch_levels()) + 1, level + 1)]
         if targets and level == NEWEST:

@@ -1,4 +1,4 @@
-"""Overrides the `tallystick_network` fixture with module scope instead of session scope.
+"""Overrides the `tallystick_latest_network` fixture with module scope instead of session scope.
 
 Otherwise its nodes would keep running during thousands of later tests and pollute their captured
 logs. `test_app_page` uses the fixture as an application would.
@@ -10,4 +10,6 @@ import pytest
 
 from tallystick import testing
 
-tallystick_network = pytest.fixture(scope="module")(inspect.unwrap(testing.tallystick_network))
+tallystick_latest_network = pytest.fixture(scope="module")(
+    inspect.unwrap(testing.tallystick_latest_network)
+)

@@ -29,9 +29,9 @@ def sign_attempt(wallet: Wallet, payee: bytes, amount: str, offset_ms: int) -> S
 
 
 async def test_second_attempt_resolves_to_first_outcome(
-    tallystick_network: RunningNetwork,
+    tallystick_latest_network: RunningNetwork,
 ) -> None:
-    network, payee = tallystick_network, tallystick_network.account("bank-b")
+    network, payee = tallystick_latest_network, tallystick_latest_network.account("bank-b")
     network.raise_to_latest_level()
     network.fund(network.account("bank-a"), "5.00")
     async with network.wallet("bank-a") as payer:

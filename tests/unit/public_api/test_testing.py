@@ -10,8 +10,8 @@ from tallystick.testing import RunningNetwork, free_base_port
 pytestmark = pytest.mark.allow_lag
 
 
-async def test_app_pays_and_reads_balance(tallystick_network: RunningNetwork) -> None:
-    network = tallystick_network
+async def test_app_pays_and_reads_balance(tallystick_latest_network: RunningNetwork) -> None:
+    network = tallystick_latest_network
     async with network.wallet("central-bank") as issuer, network.wallet("bank-a") as bank:
         assert isinstance(await issuer.issue(bank.account, "100.00", "USD"), Settled)
         balance_before = (await bank.balance(confirmed=True)).amounts["USD"]
@@ -30,9 +30,11 @@ async def test_app_pays_and_reads_balance(tallystick_network: RunningNetwork) ->
             await bank.pay(network.account("bank-b"), "1.00", "GBP")
 
 
-def test_blocking_wallet_works_without_event_loop(tallystick_network: RunningNetwork) -> None:
-    with tallystick_network.blocking_wallet("central-bank") as issuer:
-        outcome = issuer.issue(tallystick_network.account("bank-c"), "5.00", "EUR")
+def test_blocking_wallet_works_without_event_loop(
+    tallystick_latest_network: RunningNetwork,
+) -> None:
+    with tallystick_latest_network.blocking_wallet("central-bank") as issuer:
+        outcome = issuer.issue(tallystick_latest_network.account("bank-c"), "5.00", "EUR")
         assert isinstance(outcome, Settled)
         assert issuer.resolve(outcome.reference.account, outcome.reference.id) == outcome
         running = [node.name for node in issuer.status() if node.status is not None]
@@ -40,9 +42,9 @@ def test_blocking_wallet_works_without_event_loop(tallystick_network: RunningNet
 
 
 async def test_wallet_keeps_working_with_one_node_down(
-    tallystick_network: RunningNetwork,
+    tallystick_latest_network: RunningNetwork,
 ) -> None:
-    network = tallystick_network
+    network = tallystick_latest_network
     async with network.wallet("central-bank") as issuer:
         network.stop_node("bank-a")
         try:

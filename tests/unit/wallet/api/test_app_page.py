@@ -58,8 +58,8 @@ from check_receipt import check
 from tallystick import receipt_to_bytes
 
 
-def test_a_receipt_in_a_file(tallystick_network, tmp_path):
-    network, file = tallystick_network, tmp_path / "receipt.json"
+def test_a_receipt_in_a_file(tallystick_latest_network, tmp_path):
+    network, file = tallystick_latest_network, tmp_path / "receipt.json"
     shop, other = network.account("bank-b").hex(), network.account("bank-c").hex()
     with network.blocking_wallet("bank-d") as payer:
         network.fund(payer.account, "12.50", "USD")
@@ -126,9 +126,9 @@ import asyncio
 from till import take_payments
 
 
-def test_a_shop_handles_each_payment_once(tallystick_network):
-    tallystick_network.start_books()
-    asyncio.run(sell(tallystick_network))
+def test_a_shop_handles_each_payment_once(tallystick_latest_network):
+    tallystick_latest_network.start_books()
+    asyncio.run(sell(tallystick_latest_network))
 
 
 async def sell(network):
@@ -158,8 +158,8 @@ from open_shop import open_shop
 from tallystick import LocalSigner
 
 
-def test_a_shops_key_is_never_written_over(tallystick_network, tmp_path):
-    asyncio.run(twice(tallystick_network, tmp_path))
+def test_a_shops_key_is_never_written_over(tallystick_latest_network, tmp_path):
+    asyncio.run(twice(tallystick_latest_network, tmp_path))
 
 
 async def twice(network, home):
@@ -186,16 +186,16 @@ from tallystick.errors import Denied, Unreachable
 from tallystick.testing import free_base_port
 
 
-def test_two_workers_ship_once_and_not_again_after_a_refund_and_a_restore(tallystick_network, tmp_path):
-    tallystick_network.raise_level()
-    tallystick_network.start_books()
-    asyncio.run(asyncio.wait_for(sell(tallystick_network, tmp_path), TIMEOUT_S))
+def test_two_workers_ship_once_and_not_again_after_a_refund_and_a_restore(tallystick_latest_network, tmp_path):
+    tallystick_latest_network.raise_level()
+    tallystick_latest_network.start_books()
+    asyncio.run(asyncio.wait_for(sell(tallystick_latest_network, tmp_path), TIMEOUT_S))
 
 
-def test_a_rejected_refund_is_not_retried_and_the_page_survives_an_outage(tallystick_network, tmp_path):
-    tallystick_network.raise_level()
-    tallystick_network.start_books()
-    asyncio.run(asyncio.wait_for(fail(tallystick_network, tmp_path), TIMEOUT_S))
+def test_a_rejected_refund_is_not_retried_and_the_page_survives_an_outage(tallystick_latest_network, tmp_path):
+    tallystick_latest_network.raise_level()
+    tallystick_latest_network.start_books()
+    asyncio.run(asyncio.wait_for(fail(tallystick_latest_network, tmp_path), TIMEOUT_S))
 
 
 async def fail(network, home):
