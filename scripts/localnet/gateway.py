@@ -1,11 +1,16 @@
-"""Runs a bank's ISO 20022 gateway as a process alongside a local network."""
+"""Runs banks' ISO 20022 gateways alongside a local network, with the settings and the settlement
+accounts that `bank setup` gives them.
+"""
 
 import asyncio
 import signal
 import tomllib
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
+from secrets import token_hex
 
 from localnet.bulk_client import TransactionFactory, load_root_signer
 from localnet.network import (
@@ -16,14 +21,21 @@ from localnet.network import (
     get_first_port,
     tallystick_command,
 )
-from localnet.waiting import TIMEOUT_S
-from tallystick.deploy.sandbox.founding import format_toml
+from localnet.settlement_account import SIGNING_LIMITS, open_settlement_account, send_jointly
+from localnet.waiting import TIMEOUT_S, wait_until_async
+from tallystick.deploy.credentials.token_requests import issue_access_token
+from tallystick.deploy.sandbox.founding import create_keystore, format_toml
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
-from tallystick.network.wire.ids import AccountId, ParticipantId
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId
+from tallystick.services.books.sync.block_follower import follow
 from tallystick.services.database.generations.table_generations import initialize_books
 from tallystick.services.database.migration_runner import migrate
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.fraud.screening.operator_changes import import_list_file
 from tallystick.services.iso.commands import open_gateway_admin
 from tallystick.services.iso.config import load_config as load_hub
+from tallystick.services.iso.service import open_gateway
 from tallystick.services.personal_data.payee_directory import add_payees
 from tallystick.services.personal_data.payee_entry import build_payee
 from tallystick.services.personal_data.tables import pair_with_key_database
@@ -31,7 +43,7 @@ from tallystick.services.personal_data.vault import open_vault
 from tallystick.services.runtime.books_config import load_config
 from tallystick.services.runtime.books_database import open_books
 from tallystick.wallet.blocking import BlockingWallet
-from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.network_file import NetworkFile
 
 BICS: Mapping[str, str] = {
@@ -42,31 +54,35 @@ BICS: Mapping[str, str] = {
 }
 """The BICs of the banks in a local network."""
 BOOKS_PATH_SETTINGS = {"network", "token", "jwks", "issuers", "tls_key", "tls_certificate"}
+LISTED_NAME = "Quovyx Excavators"
+"""The only name on a gateway's sanctions list."""
+VALID_FOR_S = 600
 
 
 @dataclass(slots=True)
 class LocalGateway:
-    """One bank's ISO 20022 gateway, with its own store and a books service that indexes the ledger
-    into that store.
-    """
+    """One bank's ISO 20022 gateway, with a store of its own. Call `set_up_gateways` first."""
 
     network: LocalNetwork
     bank: str = "bank-a"
-    passes: bool = True
-    """Whether messages are forwarded to the payee's bank before their payments are ordered. If
-    False, no books service runs either.
-    """
-    process: ChildProcess | None = None
-    following: ChildProcess | None = None
     port: int = 0
+    database: str = ""
+    """The URL of its store, if that is not SQLite."""
     books_template: Path | None = None
     """The folder of the books service whose settings are copied, if not the network's own."""
     bics: Mapping[str, str] = field(default_factory=lambda: BICS)
     """The banks in its payee directory."""
+    program: Sequence[str] = field(default_factory=tallystick_command)
+    """The `tallystick` command that runs its services."""
+    process: ChildProcess | None = None
+    following: ChildProcess | None = None
+    """The books service, which indexes the ledger into the store."""
+    screening: ChildProcess | None = None
+    """The fraud service, without which no incoming message is delivered."""
 
     @property
     def certificate(self) -> Path:
-        return (self.books_template or self.network.folder / BOOKS) / "keys" / "tls.crt"
+        return self._template / "keys" / "tls.crt"
 
     @property
     def folder(self) -> Path:
@@ -80,85 +96,173 @@ class LocalGateway:
     def books(self) -> Path:
         return self.folder / "books.toml"
 
+    @property
+    def account(self) -> AccountId:
+        """The settlement account, from which the gateway pays."""
+        return AccountId(bytes.fromhex(tomllib.loads(self.config.read_text())["account"]))
+
+    @property
+    def hub_token(self) -> str:
+        return (self.folder / "hub.jwt").read_text()
+
+    @property
+    def signers(self) -> list[LocalSigner]:
+        """The settlement account's keys: that of the gateway, and that of an approver."""
+        password = (self.folder / "password").read_text()
+        return [LocalSigner.from_keystore(path, password) for path in self._keystores]
+
+    @property
+    def _keystores(self) -> list[Path]:
+        return [self.folder / f"{name}.keystore.json" for name in ("gateway", "approver")]
+
+    @property
+    def _template(self) -> Path:
+        return self.books_template or self.network.folder / BOOKS
+
     def place(self, name: str) -> Path:
         """Return the path of the message directory `in`, `out` or `received`."""
         return self.folder / "messages" / name
 
-    def create_config(self, database: str = "") -> None:
-        """Write the gateway's configuration and descriptor, and add the banks' BICs to its payee
-        directory. `database` is the URL of its store, if that is not SQLite.
-        """
+    def open_wallet(self) -> BlockingWallet:
+        """Open a wallet for the settlement account, with the gateway's key."""
+        token = self.network.token(self.bank)
+        return BlockingWallet.connect(
+            self.network.folder, self.signers[0], account=self.account, token=token
+        )
+
+    def create_files(self) -> None:
+        """Open the settlement account, and write the keys, the hub's token and the settings."""
         self.folder.mkdir(parents=True)
-        first_port = get_first_port() + 1_000 + 10 * list(BICS).index(self.bank)
-        self.port = self.port or find_free_ports(1, first_port)
-        network_folder = self.network.folder
-        template = self.books_template or network_folder / BOOKS
-        books = tomllib.loads((template / "books.toml").read_text())
+        first_port = get_first_port() + 1_000 + 10 * list(self.bics).index(self.bank)
+        self.port = self.port or find_free_ports(2, first_port)
+        (self.folder / "password").touch(0o600)
+        (self.folder / "password").write_text(password := token_hex())
+        signers = [create_keystore(path, password) for path in self._keystores]
+        scopes = "gateway", "outbox"
+        issued = issue_access_token(self.network.folder, "hub", scopes, self.bank, 30, [])
+        (self.folder / "hub.jwt").touch(0o600)
+        (self.folder / "hub.jwt").write_text(issued.token)
+        with open_root_wallet(self.network, self.bank) as root:
+            account = open_settlement_account(root, signers)
+            terms = root.wallet.terms
+        self._write_settings(account, min(VALID_FOR_S, terms.max_validity_ms // 1_000))
+        with self.open_wallet() as wallet:
+            limits = wallet.plan_signing_limits(dict.fromkeys(terms.exponents, SIGNING_LIMITS))
+            send_jointly(wallet, limits, signers)
+            send_jointly(wallet, wallet.plan_limit_signers([signers[0].key]), signers)
+
+    def _write_settings(self, account: AccountId, valid_for_s: int) -> None:
+        books = tomllib.loads((self._template / "books.toml").read_text())
         for name in books.keys() & BOOKS_PATH_SETTINGS:
-            books[name] = str(template / books[name])
-        self.books.write_text(format_toml(books | ({"database": database} if database else {})))
+            books[name] = str(self._template / books[name])
+        if self.database:
+            books["database"] = self.database
+        self.books.write_text(format_toml(books))
         settings = {
             "books": "books.toml",
-            "keystore": str(network_folder / "wallets" / f"{self.bank}.keystore.json"),
-            "password": str(network_folder / "wallets" / f"{self.bank}.password"),
-            "token": str(network_folder / "tokens" / f"{self.bank}.jwt"),
-            "bic": BICS[self.bank],
+            "token": str(self.network.folder / "tokens" / f"{self.bank}.jwt"),
+            "hub_token": "hub.jwt",
+            "bic": self.bics[self.bank],
             "listen": f"127.0.0.1:{self.port}",
-            "hand_over": self.passes,
-            "entries": "bank" if self.passes else "none",
+            "account": account.hex(),
+            "keystore": self._keystores[0].name,
+            "password": "password",
+            "valid_for_s": valid_for_s,
+            "safe_refunds": True,
+            "directory": True,
+            "may_wait": True,
+            "hold_back_hits": True,
+            "request_approval": True,
         }
         self.config.write_text(format_toml(settings))
-        asyncio.run(self.initialize_store(self.books))
+        fraud = {"books": "books.toml", "listen": f"127.0.0.1:{self.port + 1}"}
+        (self.folder / "fraud.toml").write_text(format_toml(fraud))
+        (self.folder / "sanctions.csv").write_text(
+            f"id,schema,name,aliases\nNK-1,Company,{LISTED_NAME},\n"
+        )
 
-    async def initialize_store(self, books: Path) -> None:
-        """Create the store that a books.toml names, with the banks in its payee directory."""
-        config = load_config(books)
-        vault = open_vault(config, books)
-        database = open_books(config, books)
-        genesis = NetworkFile.load(self.network.folder).genesis
-        terms = Terms.of(genesis)
-        bank_ids = self.network.bank_ids
+    async def create_store(self, peers: Sequence["LocalGateway"], height: int) -> None:
+        """Create the store with the ledger's first `height` blocks, and the descriptor. The payee
+        directory has the settlement accounts of `peers`, and the other banks' root accounts.
+        """
+        accounts = {name: bytes.fromhex(id_) for name, id_ in self.network.root_accounts.items()}
+        accounts |= {peer.bank: peer.account for peer in peers}
         banks = [
-            build_payee(name, terms.root_account(ParticipantId(bank_ids[name])), bic=bic)
+            build_payee(name, accounts[name], bic=bic)
             for name, bic in self.bics.items()
-            if name in bank_ids
+            if name in accounts
         ]
+        vault = open_vault(load_config(self.books), self.books)
         try:
-            await database.write_durably(initialize_books, genesis)
-            await database.write_durably(migrate)
-            await database.write_durably(pair_with_key_database, vault)
-            await database.write_durably(
-                add_payees, vault, int(bank_ids[self.bank]), banks, [], "localnet", 1
-            )
+            async with open_store(self.books) as books:
+                write = books.database.write_durably
+                await write(initialize_books, books.genesis)
+                await write(migrate)
+                await write(pair_with_key_database, vault)
+                await write(add_payees, vault, self._bank_id, banks, [], "localnet", 1)
         finally:
-            await database.close()
             vault.close()
-        if self.passes:
-            async with open_gateway_admin(load_hub(self.config)) as admin:
-                await admin.create_descriptor(
-                    f"https://127.0.0.1:{self.port}", new_keys=False, add_to=None
-                )
+        await index_blocks(self.books, height)
+        signer = load_root_signer(self.network, self.bank)
+        async with open_gateway_admin(load_hub(self.config)) as admin:
+            address = f"https://127.0.0.1:{self.port}"
+            await admin.create_descriptor(address, new_keys=False, add_to=None, signer=signer)
 
-    def trust_gateway(self, other: "LocalGateway") -> None:
-        """Make this gateway trust another gateway's descriptor."""
+    async def trust(self, peers: Sequence["LocalGateway"]) -> None:
+        """Trust the descriptors of other banks' gateways."""
+        async with open_gateway_admin(load_hub(self.config)) as admin:
+            for peer in peers:
+                await admin.trust_descriptor(peer.folder / "hub-card.json")
 
-        async def add_descriptor() -> None:
-            async with open_gateway_admin(load_hub(self.config)) as admin:
-                await admin.trust_descriptor(load_hub(other.config).card)
+    async def import_list(self) -> None:
+        """Import the sanctions list. From then on, no payment fails until it has been screened."""
+        async with open_store(self.books) as books:
+            source = "opensanctions", self.folder / "sanctions.csv"
+            await import_list_file(books, self._bank_id, *source, "own", force=False)
 
-        asyncio.run(add_descriptor())
+    @property
+    def _bank_id(self) -> int:
+        return self.network.bank_ids[self.bank]
 
     def start(self) -> None:
-        """Start the gateway and wait until it accepts messages."""
-        log_path = self.folder / "hub.log"
-        if self.passes and (self.following is None or not self.following.is_running):
-            command = tallystick_command("books", "follow", "--config", str(self.books))
-            self.following = ChildProcess.start("the books service", command, log_path)
-        command = tallystick_command("iso", "run", "--config", str(self.config), "--json")
+        """Start the services that are not running, and wait until the gateway accepts messages."""
+        if self.following is None or not self.following.is_running:
+            self.following = self._launch("books", "follow", self.books)
+        if self.screening is None:
+            asyncio.run(self.import_list())
+        if self.screening is None or not self.screening.is_running:
+            self.screening = self._launch("fraud", "run", self.folder / "fraud.toml")
+        command = [*self.program, "iso", "run", "--config", str(self.config), "--json"]
         self.process = ChildProcess.start(
-            "the ISO 20022 gateway", command, log_path, announces=True
+            "the ISO 20022 gateway", command, self.folder / "hub.log", announces=True
         )
         self.process.wait_for_announcement()
+
+    def _launch(self, service: str, verb: str, config: Path) -> ChildProcess:
+        command = [*self.program, service, verb, "--config", str(config)]
+        return ChildProcess.start(f"the {service} service", command, self.folder / "hub.log")
+
+    @contextmanager
+    def receiving(self) -> Iterator[None]:
+        """Accept other banks' messages in a thread, so that they can pay, but deliver nothing."""
+        started: Future[None] = Future()
+        stopped: Future[None] = Future()
+
+        async def receive() -> None:
+            async with open_gateway(load_hub(self.config), self.config) as gateway:
+                await gateway.server.start("127.0.0.1", self.port)
+                started.set_result(None)
+                await asyncio.wrap_future(stopped)
+                await gateway.server.stop()
+
+        with ThreadPoolExecutor() as pool:
+            thread = pool.submit(asyncio.run, receive())
+            try:
+                wait([started, thread], TIMEOUT_S, FIRST_COMPLETED)
+                (thread if thread.done() else started).result(0)
+                yield
+            finally:
+                stopped.set_result(None)
 
     def kill(self, books: bool = False) -> None:
         """Kill the gateway with SIGKILL to simulate a power failure. With `books`, also kill its
@@ -169,7 +273,7 @@ class LocalGateway:
                 process.stop(signal.SIGKILL)
 
     def stop(self) -> None:
-        for process in (self.process, self.following):
+        for process in (self.process, self.screening, self.following):
             if process is not None:
                 process.stop()
 
@@ -180,11 +284,49 @@ class LocalGateway:
         return list(self.place("out").glob("*.xml"))
 
     def call(self, method: str, path: str, body: bytes | None = None) -> tuple[int, bytes]:
-        """Send one HTTP request with the bank's token, and return the status and body."""
+        """Send one HTTP request with the hub's token, and return the status and body."""
         context = pinned_tls_context(self.certificate)
-        token = self.network.token(self.bank)
-        client = HttpsClient("127.0.0.1", self.port, context, TIMEOUT_S, token)
+        client = HttpsClient("127.0.0.1", self.port, context, TIMEOUT_S, self.hub_token)
         return client.request(method, path, body)
+
+
+def set_up_gateways(*gateways: LocalGateway) -> None:
+    """Prepare gateways that pay each other on a running network. Their accounts have no money."""
+    for gateway in gateways:
+        gateway.create_files()
+    with gateways[-1].open_wallet() as wallet:
+        height = wallet.balance(confirmed=True).height
+    for gateway in gateways:
+        asyncio.run(gateway.create_store(gateways, height))
+    for gateway in gateways:
+        asyncio.run(gateway.trust([peer for peer in gateways if peer is not gateway]))
+
+
+@asynccontextmanager
+async def open_store(source: Path) -> AsyncIterator[Books]:
+    """Open the store that a books.toml names."""
+    config = load_config(source)
+    database = open_books(config, source)
+    try:
+        yield Books(database, NetworkFile.load(config.network).genesis)
+    finally:
+        await database.close()
+
+
+async def index_blocks(source: Path, height: int) -> None:
+    """Index the ledger into the store that a books.toml names, until it has block `height`."""
+    async with open_store(source) as books:
+        stopping = asyncio.Event()
+        task = asyncio.create_task(follow(load_config(source), books.database, stopping))
+
+        async def is_finished() -> bool:
+            return task.done() or await books.run_query(lambda view: view.as_of.height >= height)
+
+        try:
+            await wait_until_async(is_finished, ignoring=Refused)  # until the first block
+        finally:
+            stopping.set()
+            await task
 
 
 def hand_in(message_folder: Path, name: str, content: bytes) -> None:
