@@ -209,7 +209,7 @@ class Books:
             raise Refused(
                 RejectReason.NOT_READY, "The books service has not indexed any blocks yet."
             )
-        is_current_format = generation.format in (FORMAT, FORMAT + 1)
+        is_current_format = generation.format == FORMAT
         is_readable = is_current_format or (allow_older_format and generation.format < FORMAT)
         if not is_readable:
             message = (

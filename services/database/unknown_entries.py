@@ -1,8 +1,8 @@
 """Recognises entries that a later release wrote and this release cannot interpret.
 
-Readers share the database with the follower, which may be upgraded before them. An entry is
-unknown if its kind, status or cause is. No reader reports it as a payment. The Kafka relay waits at
-it, readers that list entries give it the status `unknown` and no movement, and the others skip it.
+This guards against a reader that an upgrade has missed, such as a relay. An entry is unknown if its
+kind, status or cause is. No reader reports it as a payment. The Kafka relay waits at it, readers
+that list entries give it the status `unknown` and no movement, and the others skip it.
 """
 
 from enum import IntEnum

@@ -603,7 +603,3 @@ class CasePage:
     """The number of cases on all pages."""
     next: LedgerPosition | None
     """Cursor of the next page; None on the last page."""
-
-
-Payment = IndexedPayment
-"""Alias for the name used in earlier releases."""

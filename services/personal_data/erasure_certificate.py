@@ -52,7 +52,7 @@ def sign_erasure_certificate(
 ) -> bytes:
     """Sign an erasure statement and return the content of the certificate file.
 
-    `notice` is outside the statement, in which earlier releases accept no further field.
+    `notice` is outside the signed statement, whose fields are fixed.
     """
     statement = asdict(erased)
     key: Any = load_pem_private_key(key_pem, None)

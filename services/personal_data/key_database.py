@@ -28,7 +28,6 @@ from tallystick.services.personal_data.key_upgrade import ALL_TABLES, missing_da
 from tallystick.services.personal_data.person_keys import (
     KEY_DATABASE_INFO,
     KEYS,
-    PEOPLE,
     SECRETS,
     STORES,
 )
@@ -60,11 +59,8 @@ LOCK_TIMEOUT: Final = "55P03"
 SNAPSHOT_WAIT_S: Final = 10.0
 """How long a scrub waits for older transactions to end."""
 _POLL_S: Final = 0.05
-_EXCLUDE_WRITERS: Final = text(
-    f"DO 'BEGIN PERFORM pg_advisory_xact_lock({int.from_bytes(b'tlkeys')});"
-    f" LOCK TABLE {PEOPLE.name} IN ROW EXCLUSIVE MODE; END'"
-)
-"""The table lock excludes releases up to 0.5.0. Their stronger one also waits for autovacuum."""
+_EXCLUDE_WRITERS: Final = text(f"SELECT pg_advisory_xact_lock({int.from_bytes(b'tlkeys')})")
+"""A table lock would also wait for autovacuum."""
 
 
 class KeyDatabaseBusy(OperationalError):

@@ -85,7 +85,7 @@ def merge_backup(key_database: KeyDatabase, backup: Connection) -> None:
             initialize(target)
             target.execute(delete(SECRETS))
             _insert_missing(target, SECRETS, _fetch_rows(backup, SECRETS))
-        elif current.format not in (FORMAT, FORMAT + 1):
+        elif current.format != FORMAT:
             pair_with_store(target, None, key_database.where)
         stores = [row | {"secret": None} for row in _fetch_rows(backup, STORES)]
         _insert_missing(target, STORES, stores)

@@ -39,7 +39,6 @@ from tallystick.services.personal_data.person_keys import (
 from tallystick.services.personal_data.postgres_scrub import drop_statistics
 
 FORMAT: Final = 2
-"""This release also runs on `FORMAT + 1`, so an incompatible change adds 2."""
 _BATCH: Final = 5_000
 
 _FORMAT_1: Final = MetaData()
@@ -80,7 +79,7 @@ def pair_with_store(connection: Connection, secret: bytes | None, location: str)
         raise OperationalError(missing_database_message(location))
     if row is None:
         initialize(connection)
-    elif row.format > FORMAT + 1:
+    elif row.format > FORMAT:
         raise OperationalError(
             f"the key database ({location}) was written by a newer release; run that release"
         )

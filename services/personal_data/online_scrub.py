@@ -23,7 +23,6 @@ from tallystick.services.personal_data.person_keys import (
     complete_scrubs,
 )
 from tallystick.services.personal_data.table_drafts import Draft
-from tallystick.services.sql.session_monitor import is_earlier_release_connected
 
 T = TypeVar("T")
 
@@ -32,28 +31,19 @@ BUSY_WAIT_S: Final = 2 * 3_600
 RETRY_S: Final = 5.0
 
 
-class _UpgradeUnfinished(OperationalError):
-    """Release 0.5.0 shares the database. Its backups of the store would include a draft's keys."""
-
-
 async def scrub_online(keys: KeyDatabase) -> None:
     """Scrub the key database if that is due. An interrupted scrub stays due, and starts again.
 
     Raises:
-        OperationalError: The database failed or stayed busy, another process began a scrub, or an
-            earlier release is running.
+        OperationalError: The database failed or stayed busy, or another process began a scrub.
     """
     due = await asyncio.to_thread(keys.read, _list_due_scrubs)
     await _discard_drafts(keys)
     if not due:
         return
     await _retry_while_busy(keys.check_can_scrub)
-    try:
-        for table in (PEOPLE, MARKS, NAMES, HOLDS):
-            await _replace_table(keys, Draft(table))
-    except _UpgradeUnfinished:
-        await _discard_drafts(keys)
-        raise
+    for table in (PEOPLE, MARKS, NAMES, HOLDS):
+        await _replace_table(keys, Draft(table))
     await scrub_secrets(keys)
     await _write_step(keys, partial(complete_scrubs, requests=due))
 
@@ -71,11 +61,6 @@ async def _replace_table(keys: KeyDatabase, draft: Draft) -> None:
     def copy_batch(connection: Connection) -> int:
         if not keys.drafts.has_triggers(connection, draft):
             raise OperationalError("another process has begun to rewrite the key database")
-        if is_earlier_release_connected(connection):
-            raise _UpgradeUnfinished(
-                "erased keys cannot be scrubbed while an earlier release is running; finish the "
-                "upgrade"
-            )
         return draft.copy_batch(connection)
 
     def swap_if_complete(connection: Connection) -> bool:

@@ -32,7 +32,7 @@ _LARGE_TABLES: Final = PEOPLE.name, MARKS.name, NAMES.name, ERASURES.name
 
 
 def create_change_log(connection: Connection) -> None:
-    """Log updates and deletions from now on, including those that an earlier release makes."""
+    """Log updates and deletions from now on, whichever process makes them."""
     connection.exec_driver_sql(f"CREATE TABLE IF NOT EXISTS {CHANGE_LOG} (name, changed)")
     for table in _LARGE_TABLES:
         for action in ("update", "delete"):
@@ -53,7 +53,7 @@ def copy_database(source: Path, target: Path, busy_s: float) -> None:
         tables = dict(connection.execute(query + " AND name NOT LIKE 'sqlite%'", ["table"]))
         indexes = dict(connection.execute(query, ["index"]))
         has_log = tables.pop(CHANGE_LOG, None) and tables.keys() >= set(_LARGE_TABLES)
-        if not has_log:  # no service of this release has started yet
+        if not has_log:  # an earlier release's key database that is not migrated yet
             connection.execute("VACUUM INTO ?", [os.fspath(target)])
             return
     with closing(sqlite3.connect(target, busy_s, isolation_level=None)) as copy:

@@ -1,8 +1,8 @@
 """A draft is a fresh copy of a key table that is filled while others write, and then replaces it.
 
 A draft always equals its table up to the draft's highest primary key. Triggers maintain that for
-every writer, including an earlier release. No progress is kept outside the database, so a crash or
-a failover that loses commits cannot leave a gap.
+every writer. No progress is kept outside the database, so a crash or a failover that loses commits
+cannot leave a gap.
 """
 
 # ruff: noqa: S608  # the statements contain only names from the schema

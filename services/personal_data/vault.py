@@ -120,8 +120,6 @@ class Vault:
         is called.
         """
         self.keys = keys
-        self.should_compress = False
-        """Whether new records are compressed, which release 0.5.0 cannot read."""
         self._clock_s = clock_s
         self._read_secret = read_secret
         self._mark_cipher: IdentifierCipher | None = None
@@ -406,7 +404,7 @@ class Vault:
                     "cannot encrypt the record: the personal data of someone named in it has just "
                     "been erased"
                 )
-            sealed.append(_encrypt_record(cipher, data, purpose, self.should_compress))
+            sealed.append(_encrypt_record(cipher, data, purpose))
         return sealed
 
     def open(self, people: Sequence[PersonId], sealed: bytes, purpose: str) -> bytes | None:
@@ -534,9 +532,9 @@ def _derive_cipher(
     return cipher
 
 
-def _encrypt_record(cipher: AESGCMSIV, data: bytes, purpose: str, should_compress: bool) -> bytes:
+def _encrypt_record(cipher: AESGCMSIV, data: bytes, purpose: str) -> bytes:
     nonce, context = urandom(_NONCE_BYTES), purpose.encode()
-    if should_compress and len(data) >= compression.COMPRESSED_BYTES_MIN:
+    if len(data) >= compression.COMPRESSED_BYTES_MIN:
         packed = compression.compress(data)
         return _COMPRESSED_BYTE + nonce + cipher.encrypt(nonce, packed, _COMPRESSED_BYTE + context)
     return _FORMAT_BYTE + nonce + cipher.encrypt(nonce, data, context)

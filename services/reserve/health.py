@@ -12,6 +12,7 @@ from tallystick.services.reserve.open_items import iter_open_items
 from tallystick.services.reserve.publication import is_statement_due
 from tallystick.services.reserve.rtgs_calendar import find_next_business_day, to_rtgs_time
 from tallystick.services.reserve.survey import Survey
+from tallystick.services.runtime.level_wait import LevelWait
 
 _GAUGES: Final[tuple[tuple[str, str, Callable[["ReserveStatus"], float]], ...]] = (
     (
@@ -42,6 +43,8 @@ class ReserveStatus(Collector):
 
     def __init__(self) -> None:
         self.stop_reasons: list[str] = ["The service is starting."]
+        self.level_wait: LevelWait | None = None
+        """None until the service has opened its wallet."""
         self.surplus_minor: int = 0
         self.longest_wait_ms: int = 0
         self.is_statement_missing: bool = False
@@ -70,4 +73,7 @@ class ReserveHttpServer(HealthServer):
         self._status = status
 
     def check_readiness(self) -> tuple[list[str], dict[str, object]]:
+        level_wait = self._status.level_wait
+        if level_wait is not None and level_wait.problem is not None:
+            return [level_wait.problem], {}
         return self._status.stop_reasons, {}

@@ -110,6 +110,10 @@ class ReserveLedger:
         self._wallet, self._asset = wallet, asset
         self._rejections: BoundedCache[bytes, Lookup] = BoundedCache(limit=REJECTIONS_CACHED_MAX)
 
+    async def fetch_level(self) -> int:
+        """Return the network's protocol level."""
+        return (await self._wallet.level()).level
+
     async def look_up(self, key: bytes) -> Lookup:
         """Return the record of a step in the ledger's whole history."""
         lookup = self._rejections.get(key, Lookup())

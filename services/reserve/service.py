@@ -16,6 +16,7 @@ from tallystick.services.reserve.ledger import ReserveLedger
 from tallystick.services.reserve.publication import publish_statement
 from tallystick.services.reserve.store import ReserveStore
 from tallystick.services.reserve.worker import ReserveWorker
+from tallystick.services.runtime.level_wait import LevelWait
 from tallystick.services.runtime.service_wallet import open_service_wallet
 from tallystick.wallet.errors import WalletError
 
@@ -59,7 +60,9 @@ async def run_pass(worker: ReserveWorker, status: ReserveStatus) -> bool:
 
 
 async def run_passes(worker: ReserveWorker, status: ReserveStatus, stop: asyncio.Event) -> None:
-    """Work until `stop` is set."""
+    """Wait for the required protocol level, and then work until `stop` is set."""
+    status.level_wait = LevelWait(worker.ledger.fetch_level)
+    await status.level_wait.wait(stop)
     while not stop.is_set():
         if not await run_pass(worker, status):
             with suppress(TimeoutError):

@@ -299,8 +299,7 @@ class _Subscriber:
         it can resume after a reconnect.
 
         The event's type is `position`, and its id is the position. It has an empty data line,
-        because clients such as npm's `eventsource` ignore the id otherwise. Older wallets treat the
-        event as a heartbeat.
+        because clients such as npm's `eventsource` ignore the id otherwise.
         """
         return f"event: position\nid: {self.cursor}\ndata\n\n".encode()
 

@@ -52,7 +52,6 @@ from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.batches import batched, prefer_index_lookups
 from tallystick.services.sql.changes import Topic, change_rows
 from tallystick.services.sql.connections import SqliteDatabase
-from tallystick.services.sql.session_monitor import is_earlier_release_connected
 
 MATCHES_MAX: Final = 5
 """Maximum number of candidates returned when a text matches several payees."""
@@ -247,8 +246,6 @@ async def add_payees(
         new_payees = [payee for _, payee in indexed_payees]
         author = conceal_principal(vault, viewer.name)
         has_customers = any(payee.customer_number for payee in new_payees)
-        if has_customers:
-            _require_finished_upgrade(connection)
         if changes_customers := has_customers and not check:
             lock_access_log_head(connection, bank)  # waits for other imports, and for freezes
         with (
@@ -278,15 +275,6 @@ async def add_payees(
         # Its writers poll for the lock, so an import's next batch would overtake waiting payments.
         await asyncio.sleep(time.monotonic() - started_s)
     return result
-
-
-def _require_finished_upgrade(connection: Connection) -> None:
-    if is_earlier_release_connected(connection):
-        raise Refused(
-            RejectReason.FORBIDDEN,
-            "A service of an earlier release is still running, and would ignore customer numbers. "
-            "Upgrade it, and then import them.",
-        )
 
 
 def _record_customer_import(
@@ -362,8 +350,6 @@ def _iter_account_conflicts(
             )
             if (expected := accounts.settlement_accounts.get(bank)) is not None:
                 message += f", or use {expected.hex()} for {accounts.banks.name_of(bank)}"
-            elif bank in accounts.foreign_banks:
-                message += ", or upgrade the validators, which do not report settlement accounts"
             yield PayeeConflict(index, "bic", message)
 
 

@@ -36,7 +36,6 @@ from tallystick.services.personal_data.job_state import UNUSED, JobState, lock_j
 from tallystick.services.personal_data.person_keys import PEOPLE
 from tallystick.services.personal_data.record_kinds import RecordKind
 from tallystick.services.personal_data.vault import CorruptRecord, PersonId
-from tallystick.services.sql.session_monitor import is_earlier_release_connected
 
 PAGE_IDS: Final = 1_000
 GRACE_MS: Final = 30 * DAY_MS
@@ -98,7 +97,7 @@ class RetentionRun:
         restored_ms = connection.scalar(select(func.max(RESTORES.c.restored_ms)))
         if restored_ms is not None and not self._has_passed(connection, restored_ms + GRACE_MS):
             return f"the database was restored less than {GRACE_MS // DAY_MS} days ago"
-        return "an earlier release is running" if is_earlier_release_connected(connection) else ""
+        return ""
 
     async def _review_page(self, position: bytes, should_stop: Callable[[], bool]) -> bytes:
         """Review the ids after a position, and return the next one, which is empty at the end."""

@@ -71,7 +71,6 @@ from tallystick.services.database.migration_runner import check_migration_allowe
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.shard import record_or_check_shard
 from tallystick.services.database.store import payment_traces
-from tallystick.services.database.tables.ledger import FORMAT
 from tallystick.services.runtime.books_config import BooksConfig
 from tallystick.services.sql.connections import Database, write_when_reachable
 from tallystick.services.sql.leases import Lease
@@ -143,8 +142,7 @@ async def follow(
     def is_cut_off() -> bool:
         return selector.is_cut_off()  # the current term's selector
 
-    # Each format has its own lease, so that a new release rebuilds while the old one still indexes.
-    lease = Lease(database, f"follower {FORMAT}", measure_impairment=is_cut_off)
+    lease = Lease(database, "follower", measure_impairment=is_cut_off)
 
     async def index() -> None:
         nonlocal selector

@@ -41,7 +41,7 @@ OLDER_FORMAT_MESSAGE: Final = (
 def initialize_books(connection: Connection, genesis: Genesis) -> None:
     """Create the tables of the books database if they do not exist.
 
-    Raises `OperationalError` if the database belongs to another network or an incompatible
+    Raises `OperationalError` if the database belongs to another network or a newer
     release. Tables from an older release stay in place until the follower rebuilds them.
     """
     lock_schema(connection)
@@ -53,7 +53,7 @@ def initialize_books(connection: Connection, genesis: Genesis) -> None:
         create_views(connection, tables)
         return
     check_network(connection, genesis)
-    if newest_generation.format > FORMAT + 1 and newest_generation.state == "current":
+    if newest_generation.format > FORMAT and newest_generation.state == "current":
         raise OperationalError(NEWER_FORMAT_MESSAGE)
     grant_analyst_access(connection)
 

@@ -56,7 +56,7 @@ class PendingTables(NamedTuple):
 
 
 class ControlTables(NamedTuple):
-    """The tables of protocol level 4.
+    """The tables of limits, restrictions and roles.
 
     Rows of `restrictions` and `limit_sets` are versions: `ended` is the position of the change that
     replaced the row, or NULL for the current version.

@@ -224,7 +224,7 @@ FILES: Final = Table(
 )
 """Models, monitoring rules, their decision logs and the settings log."""
 SNAPSHOT_FILE: Final = "snapshot"
-"""The file in which releases up to 0.5.0 keep the whole payment history."""
+"""The file in which releases up to 0.5.0 stored the whole payment history."""
 
 IN_FLIGHT: Final = Table(
     "fraud_in_flight",

@@ -170,7 +170,7 @@ GATEWAY: Final = Table(
     Column("renewed_ms", NUMBER, nullable=False),
 )
 """One row: the bank and account that this store belongs to (`store_ownership`). `holder` and
-`renewed_ms` are the exclusive lease of an earlier release.
+`renewed_ms` are unused; stores of earlier releases require a value in them.
 """
 
 FORMER_ACCOUNTS: Final = Table(

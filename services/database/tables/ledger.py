@@ -55,8 +55,7 @@ class BigTotal(TypeDecorator[int]):
 FORMAT: Final = 7
 """Schema version of the generation tables.
 
-A release that changes the tables increments it, and rebuilds them when it first starts. This
-release can read, but not write, format `FORMAT + 1`. An incompatible change therefore adds 2.
+A release that changes the tables increments it, and rebuilds them when it first starts.
 """
 CHUNK_ENTRIES: Final = 1_024
 """Number of entries summarized by one row of `stretches`."""

@@ -12,7 +12,7 @@ from tallystick.services.database.tables.controls import Number
 
 
 class QueueTables(NamedTuple):
-    """The tables of protocol level 6."""
+    """The tables of payment queues and business days."""
 
     queued: Table
     """The payments that are queued now. `Tables.waits` also has those that have ended.

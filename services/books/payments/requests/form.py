@@ -28,8 +28,7 @@ from tallystick.services.books.web.browser_signatures import (
 )
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
-from tallystick.services.database.queries.active_limits import get_protocol_level
-from tallystick.wallet.core.instruction_builder import LEVEL, check_leg_count
+from tallystick.wallet.core.instruction_builder import check_leg_count
 from tallystick.wallet.core.payee_credential import (
     PayeeCredential,
     check_payee_credential,
@@ -70,13 +69,6 @@ async def create_payment_request(page_request: PageRequest) -> web.StreamRespons
         terms = await load_network_terms(page_request)
         base_request = await _build_base_request(page_request, terms, form)
         payment_request = await _add_capture_or_split(page_request, base_request, terms, form)
-        if payment_request.form > 1:
-            level = await page_request.run_query(get_protocol_level)
-            if level < LEVEL:
-                raise bad_field_error(
-                    f"Manual capture and splits require protocol level {LEVEL}, but the network "
-                    f"is at level {level}. Ask for a plain payment instead."
-                )
         with suppress(Unreachable, Denied):  # the payer verifies the credential anyway
             await page_request.request.app[SUBMITTER].verify_payee_credential(
                 payment_request.badge, page_request.identity.token
