@@ -59,8 +59,6 @@ def write_alarms(
     gateway: Annotated[
         list[str] | None,
         typer.Option(
-            "--gateway",
-            "--hub",
             help="HOST:PORT of an ISO 20022 gateway to monitor (`listen` in iso.toml). Can be "
             "repeated.",
         ),

@@ -19,8 +19,7 @@ from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.errors import Denied
 
 ACCOUNT_DIGITS = 40
-REVOCATION_LEVEL = 8
-"""The first protocol level at which a recovery revokes the bank's roles and reviewers itself."""
+
 
 app = command_group("Recover a bank's lost root keys, or object to a recovery.")
 
@@ -154,22 +153,13 @@ def endorse(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Send
 def complete(bank: BankName, *, sender: Sending) -> None:
     """Install root keys that were proposed 7 to 14 days ago. The network's governor must sign.
 
-    Below protocol level 8, do not reinstate the recovered bank until it has run `bank recovery
-    revoke`.
+    The bank loses the roles and reviewers that its old keys appointed.
     """
 
     async def complete_recovery(wallet: Wallet) -> Outcome:
-        is_revoked_by_ledger = (await wallet.level()).level >= REVOCATION_LEVEL
-        outcome = await wallet.complete_root_key_recovery(
+        return await wallet.complete_root_key_recovery(
             bank, id=sender.id, timeout_s=sender.timeout_s
         )
-        if outcome and not is_revoked_by_ledger:
-            typer.echo(
-                "The roles and reviewers that the old keys appointed are still in force. Before "
-                "the bank is reinstated, it must run: tallystick bank recovery revoke BANK",
-                err=True,
-            )
-        return outcome
 
     sender.send(complete_recovery)
 
@@ -183,10 +173,11 @@ def revoke(
 ) -> None:
     """Revoke all of your bank's roles and reviewers. Sign with the recovered root keys.
 
-    Below protocol level 8, accounts that an attacker appointed keep their permissions after a
-    recovery. Run this command before the bank is reinstated, and then assign the roles again. Dual
-    approval remains enabled. A multi-signature root account must approve the revocation of roles
-    and of reviewers separately. Rerun the command until every role and reviewer is revoked.
+    A recovery that was completed below protocol level 8 left the accounts that an attacker
+    appointed with their permissions. Run this command before the bank is reinstated, and then
+    assign the roles again. Dual approval remains enabled. A multi-signature root account must
+    approve the revocation of roles and of reviewers separately. Rerun the command until every role
+    and reviewer is revoked.
     """
 
     async def revoke_grants(wallet: Wallet) -> Outcome:

@@ -11,8 +11,6 @@ from tallystick.deploy.doctor.diagnosis import diagnose_site
 from tallystick.deploy.doctor.findings import Finding, Verdict
 
 EXIT_CODES = {Verdict.OK: 0, Verdict.ERROR: 1, Verdict.WARNING: 3}
-EARLIER_SEVERITY_NAMES = {Verdict.OK: "ok", Verdict.ERROR: "mend", Verdict.WARNING: "look"}
-"""The values of `verdict`, which the JSON output keeps alongside `severity`."""
 
 
 def doctor(
@@ -60,12 +58,10 @@ def doctor(
     worst_severity = max(finding.severity for finding in findings)
     document = {
         "severity": worst_severity.name.lower(),
-        "verdict": EARLIER_SEVERITY_NAMES[worst_severity],
         "findings": [
             {
                 "about": finding.subject,
                 "severity": finding.severity.name.lower(),
-                "verdict": EARLIER_SEVERITY_NAMES[finding.severity],
                 "says": finding.message,
                 "do": finding.remedy,
             }

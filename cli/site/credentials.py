@@ -56,9 +56,6 @@ def rotate_issuer(
             min=0, max=8_760, help="How long the old key's tokens stay valid. Use 0 after a theft."
         ),
     ] = 24,
-    force: Annotated[
-        bool, typer.Option("--force", help="Rotate even if a node runs release 0.3.0 or earlier.")
-    ] = False,
     as_json: Json = False,
 ) -> None:
     """Replace your token issuer's key, and re-sign the tokens in your folder.
@@ -67,7 +64,7 @@ def rotate_issuer(
     Running services load their new tokens. If the command is interrupted, run it again.
     """
     with exit_on_error():
-        kid, tokens_dir, names, statuses = rotate_token_issuer(folder, grace_hours, force=force)
+        kid, tokens_dir, names, statuses = rotate_token_issuer(folder, grace_hours)
     pending = [name for name, code in statuses.items() if code not in (200, 403)]
     deadline = f"within {grace_hours} hours" if grace_hours else "now"
     lines = [

@@ -6,10 +6,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-MANUAL: Final = "docs/operating/alarms.md"
-"""Repository path of the page that links each alert to its runbook. Deployed alert rules contain
-this path, so the page must not move. A bank may host the runbooks elsewhere.
-"""
+MANUAL: Final = "docs/operations/alarms.md"
+"""Repository path of the alerts' runbooks. A bank may host them elsewhere."""
 
 
 class Severity(StrEnum):

@@ -75,7 +75,7 @@ class MonitoringOptions:
 def find_metrics_token(network: Path) -> Path | None:
     """Return the path of the access token that `network init` created for Prometheus, or None.
 
-    Falls back to the regulator's token, the only one that earlier releases created.
+    A stored network folder without that token has the regulator's, which is returned instead.
     """
     tokens = (network / "tokens" / f"{name}.jwt" for name in ("prometheus", "regulator"))
     return next((path for path in tokens if path.is_file()), None)

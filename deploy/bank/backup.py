@@ -42,7 +42,7 @@ from tallystick.services.books.backup.manifest import hash_file, verify_checksum
 from tallystick.services.books.backup.reporting import report_backup
 from tallystick.services.books.backup.stores import open_backup_store
 from tallystick.services.fraud.config import load_config as load_fraud
-from tallystick.services.iso.config import load_config as load_gateway
+from tallystick.services.iso.config import load_unconfirmed_config as load_gateway
 from tallystick.services.personal_data.key_merge import open_key_backup
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.services.runtime.books_config import database_url

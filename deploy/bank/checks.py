@@ -56,7 +56,7 @@ from tallystick.deploy.bank.settings import SettingsFile, is_loopback, to_login
 from tallystick.deploy.bank.setup_context import read_state
 from tallystick.deploy.bank.staff_checks import check_staff
 from tallystick.deploy.bank.token_renewal import COPY_REMEDY, describe_expiring_copies
-from tallystick.deploy.compliance.checks import check_bank
+from tallystick.deploy.compliance.checks import SETUP_REMEDY, check_bank
 from tallystick.deploy.credentials.token_files import load_token_file
 from tallystick.deploy.doctor.account_seeds import diagnose_seeds
 from tallystick.deploy.doctor.clock import diagnose_clock
@@ -256,7 +256,7 @@ class BankChecks:
 
         files = self._folder.bank_files.glob("*.json")  # a descriptor outlives its bank file
         listed = {read_bank_file(path).gateway.bank for path in files}
-        if self._gateway.directory and (signed := await admin.books.database.read(load_directory)):
+        if signed := await admin.books.database.read(load_directory):
             listed = {file.gateway.bank for file in signed.bank_files}
         known = {name: card.bank for card, name in await admin.known() if card.bank in listed}
         findings = list(await asyncio.gather(*(check(bank, name) for name, bank in known.items())))
@@ -294,20 +294,19 @@ class BankChecks:
             member = PartyFolder.load(self._folder.path).name
             return await books.run_query(check_directory, self._settings, member)
 
-        if self._gateway.directory:
-            findings = query_books(load_fraud(self._folder.fraud_config), read_findings)
-            yield from (((), finding) for finding in findings)
+        findings = query_books(load_fraud(self._folder.fraud_config), read_findings)
+        yield from (((), finding) for finding in findings)
 
     def check_screening(self) -> Iterator[Result]:
         """Run the checks of `compliance check`, with the remedies that apply to a `bank.toml`."""
         edit = f"Correct bank.toml, and run: {self._setup}"
         remedies = {
-            "tallystick compliance init": edit,
+            SETUP_REMEDY: edit,
             "tallystick fraud run": self._run,
             "tallystick payees import": f"tallystick payees import FILE --as {PAYEES_TOKEN}",
             "tallystick fraud screening import": f"Download the list, and run: {self._setup}",
             "tallystick fraud screening embargo": f"Set `embargoes`. {edit}",
-            "tallystick fraud screening set": f"Set `dual_clearing`. {edit}",
+            "tallystick fraud screening set-reviewers": self._setup,
         }
         for finding in asyncio.run(check_bank(self._folder.fraud_config, "")):
             matches = (new for old, new in remedies.items() if finding.remedy.startswith(old))
@@ -353,27 +352,13 @@ class BankChecks:
             yield (RESTORE,), finding
 
     def check_files(self) -> Iterator[Result]:
-        """Check for root keys, disabled controls, an unfinished set-up and expiring credentials."""
+        """Check for root keys, an unfinished set-up and expiring credentials."""
         if root_keys := list_root_key_files(self._folder.path):
             message = f"These local files may hold them: {', '.join(map(str, root_keys))}."
             remedy = "Move them offline: no service or daily task needs them."
             yield (), warning_finding("root keys", message, remedy)
         else:
             yield (), ok_finding("root keys", "None is in the places that this folder names.")
-        if not self._gateway.request_approval:
-            message = "A payment above the gateway's limits is rejected instead of waiting."
-            remedy = "Set request_approval = true in iso/iso.toml."
-            yield (APPROVE,), error_finding("approvals", message, remedy)
-        if not self._gateway.hold_back_hits:
-            message = "An incoming payment with a sanctions hit is delivered to your payment hub."
-            remedy = "Set hold_back_hits = true in iso/iso.toml."
-            yield (SCREEN,), error_finding("incoming", message, remedy)
-        if not self._gateway.safe_refunds:  # a warning would change the exit code of a sound bank
-            message = (
-                "An RJCT can concern blocked funds, or a payment that has settled. Recommended: "
-                "once your payment hub handles BLCK, set safe_refunds = true in bank.toml."
-            )
-            yield (), ok_finding("refunds", message)
         if self._folder.approval_file.exists():
             message = f"{self._folder.approval_file} has not been applied."
             yield (), warning_finding("set-up", message, f"Have it signed, and run: {self._setup}")

@@ -10,10 +10,6 @@ from tallystick.network.proofs.business_calendar import CalendarRecord
 from tallystick.services.database.queries.business_dates import load_current_calendar
 from tallystick.services.database.read_snapshot import ReadSnapshot
 
-SANCTIONS_WARNING: Final = (
-    "An instant payment with a sanctions hit is rejected with MS03 before officers decide. Your "
-    "payment hub must not release the funds of such a rejection until they have been checked."
-)
 IDLE_BLOCK_MS_MAX: Final = 2_000
 """A longer interval between empty blocks delays a rejection beyond ten seconds."""
 

@@ -31,24 +31,11 @@ RESTORE: Final = "restore"
 Result = tuple[tuple[str, ...], Finding]
 """A finding, after the capabilities that it concerns."""
 
-FULL_CONTROLS_LEVEL: Final = 8
-UNENFORCED_CONTROLS: Final = (
-    (SEND, "the 24-hour limit on a payment whose hit is cleared, or that the bank itself held"),
-    (SEND, "the close of the business day, if the settlement account gives up its role"),
-    (SCREEN, "blocking the funds of a paused payment that expires, or of the settlement account"),
-    (SCREEN, "the release of a payment that was held only for a late screening result"),
-    (APPROVE, "the 7 days before one person's new key or reviewer counts as a second person"),
-    (APPROVE, "the cancellation of a held or queued payment by the gateway's key alone"),
-    (APPROVE, "the end of a thief's roles and reviewers when the root keys are recovered"),
-)
-"""What the ledger enforces only from `FULL_CONTROLS_LEVEL` on, as far as it concerns one bank."""
-
 
 @dataclass(frozen=True, slots=True)
 class LedgerState:
     """What the ledger says about a bank and the account from which its gateway pays."""
 
-    level: int
     status: str
     account: Balance
     root_account: Balance
@@ -84,7 +71,6 @@ async def fetch_ledger_state(wallet: Wallet, account_id: str) -> LedgerState:
     for restriction in (await wallet.controls(account_id)).restrictions:
         restrictions |= restriction.flags
     return LedgerState(
-        level=(await wallet.level()).level,
         status=(await wallet.bank_standing(bank)).status,
         account=account,
         root_account=await wallet.balance(wallet.terms.root_account(ParticipantId(bank))),
@@ -138,8 +124,7 @@ def check_ledger_state(state: LedgerState, settings: BankSettings, setup: str) -
         yield (APPROVE,), ok_finding("reviewers", state.threshold_notice)
     if not state.has_limit_author:
         message = "One reviewer alone can change or delete the bank's screening rules."
-        remedy = f"Set four_eyes = true in bank.toml, and run: {setup}"
-        yield (SCREEN,), warning_finding("limit author", message, remedy)
+        yield (SCREEN,), warning_finding("limit author", message, setup)
     codes = {asset.code for asset in settings.asset}
     if unlisted := {entry.asset for entry in state.allowances} - codes:
         message = f"One key can pay {', '.join(sorted(unlisted))}, which bank.toml does not list."
@@ -150,11 +135,6 @@ def check_ledger_state(state: LedgerState, settings: BankSettings, setup: str) -
     if state.account.threshold < 2:
         message = "The gateway's key alone can pay any amount."
         yield (APPROVE,), error_finding("approvers", message, setup)
-    if state.level < FULL_CONTROLS_LEVEL:
-        remedy = f"Ask the governor to upgrade the network to level {FULL_CONTROLS_LEVEL}."
-        for capability, control in UNENFORCED_CONTROLS:
-            message = f"Protocol level {state.level} does not enforce {control}."
-            yield (capability,), warning_finding("level", message, remedy)
 
 
 def _check_account(state: LedgerState, setup: str) -> Iterator[Result]:

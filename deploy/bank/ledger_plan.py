@@ -14,12 +14,12 @@ from typing import Any, Final, NamedTuple
 from msgspec import structs
 
 from tallystick.deploy.bank.reserve_setup import find_pinned_issuer
+from tallystick.deploy.bank.screening_rules import plan_screening_rules
 from tallystick.deploy.bank.settings import to_login
 from tallystick.deploy.bank.setup_approval import Step, clear_volatile_fields
 from tallystick.deploy.bank.setup_context import SetupContext
 from tallystick.deploy.bank.threshold_notice import describe_notice
 from tallystick.deploy.compliance.fraud_folder import read_opened_accounts
-from tallystick.deploy.compliance.ledger_setup import BLOCKED_TIER, LedgerSetup
 from tallystick.network.proofs.governance_records import (
     ACCOUNT_OPENER,
     APPOINTMENT,
@@ -52,11 +52,13 @@ from tallystick.services.fraud.screening.coverage import TIERS
 from tallystick.wallet.core import approvals, control_builder, hold_builder, tx_builder
 from tallystick.wallet.core.bank_changes import ASSET_RECORD
 from tallystick.wallet.core.change_description import format_grouped_amount
-from tallystick.wallet.core.signing_limits import SIGNERS_LEVEL, parse_signing_limits
+from tallystick.wallet.core.signing_limits import parse_signing_limits
 from tallystick.wallet.errors import Denied, NotFound
 
 BLOCKED: Final = "blocked"
 """The purpose of the account that receives seized money."""
+BLOCKED_TIER: Final = 3
+"""The tier of the banks' own accounts, whose limits allow large seizures."""
 SETTLEMENT_THRESHOLD: Final = 2
 SETTLEMENT_TIER: Final = 3
 """The tier of root accounts."""
@@ -170,7 +172,7 @@ class _Planner:
         self._accounts[SETTLEMENT_ACCOUNT] = account
         named = () if account.is_new else await self._wallet.limit_signers(account.id)
         if account.threshold > 1:  # otherwise the account cannot have limits yet
-            named = await self._plan_payers(account, key, named)
+            named = self._plan_payers(account, key, named)
             await self._plan_signing_limits(account)
         if (account.keys, account.threshold) != (keys, SETTLEMENT_THRESHOLD):
             transaction = tx_builder.build_replace_keys(
@@ -197,11 +199,11 @@ class _Planner:
                     description += f" This lowers the required signatures from {account.threshold}."
             self._add(description, transaction, account)
         rekeyed_account = account._replace(keys=keys, threshold=SETTLEMENT_THRESHOLD)
-        await self._plan_payers(rekeyed_account, key, named)
+        self._plan_payers(rekeyed_account, key, named)
         if account.threshold == 1:
             await self._plan_signing_limits(rekeyed_account)
 
-    async def _plan_payers(
+    def _plan_payers(
         self, account: Account, gateway_key: bytes, named: tuple[bytes, ...]
     ) -> tuple[bytes, ...]:
         """Name the payers' keys that the account has at this step, and return the named keys."""
@@ -213,8 +215,7 @@ class _Planner:
             if key in account.keys
         }
         keys = tuple(sorted(names))
-        is_due = (settings.four_eyes or named) and gateway_key in keys and keys != named
-        if not is_due or (await wallet.level()).level < SIGNERS_LEVEL:
+        if gateway_key not in keys or keys == named:
             return named
         envelope = tx_builder.build_envelope(
             self._terms, account.id, _generate_id(), wallet.now_ms(), None
@@ -312,7 +313,7 @@ class _Planner:
         if old_amounts not in ("", amounts):
             description += _describe_effect("replaces", [old_amounts])
         if current and current.account == self._root.id and self._root.threshold == 1:
-            description += await describe_notice(self._wallet, current, transaction)
+            description += describe_notice(self._wallet, current, transaction)
         self._add(description, transaction, self._root)
 
     def _plan_roles(self, records: Mapping[str, RoleRecord | None]) -> None:
@@ -335,14 +336,13 @@ class _Planner:
     async def _plan_rules(self) -> None:
         context = self._context
         if_missing = context.settings.screening.if_missing
-        ledger = LedgerSetup(self._wallet, context.bank, context.folder.fraud_config, context.warn)
-        tables = await ledger.plan_rules(if_missing)
+        tables = await plan_screening_rules(self._wallet, context.bank, if_missing)
         author = await self._fetch_role(LIMIT_AUTHOR) if tables else None
         outgoing = await self._fetch_role(OUTGOING_AUTHOR) if author else None
         endorser_id = required_limits_endorser(author, outgoing, self._wallet.checker.time_ms)
-        endorser = self._find_reviewer(endorser_id) if context.settings.four_eyes else None
+        endorser = self._find_reviewer(endorser_id)
         if endorser_id is not None and endorser is None:
-            if context.settings.four_eyes and (codes := sorted(self._new_assets & tables.keys())):
+            if codes := sorted(self._new_assets & tables.keys()):
                 problem = "cannot be added until your limit author endorses its screening rules"
                 context.file.report("asset", f"{', '.join(codes)} {problem}")
             context.warn(
@@ -384,7 +384,7 @@ class _Planner:
         """Give the role to the first reviewer, unless a reviewer has it."""
         settings, record = self._context.settings, await self._fetch_role(LIMIT_AUTHOR)
         holder = record.holder if record else NO_ACCOUNT
-        if settings.four_eyes and self._find_reviewer(holder) is None:
+        if self._find_reviewer(holder) is None:
             name = next(iter(settings.reviewers))
             role = NewRole(
                 LIMIT_AUTHOR, self._accounts[reviewer_purpose(name)].id, 0, setting_digest(record)

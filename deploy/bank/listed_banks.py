@@ -1,4 +1,4 @@
-"""The counterparties of a bank with `directory = true`, for `bank setup` and `bank check`."""
+"""The counterparties that the governor's directory lists, for `bank setup` and `bank check`."""
 
 from collections.abc import Iterator
 

@@ -15,7 +15,6 @@ import tomlkit
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank.settings import AssetSettings, to_login
 from tallystick.deploy.bank.setup_context import Change, SetupContext, write_file
-from tallystick.deploy.compliance.bank_setup import RULES_FILE
 from tallystick.deploy.settings_edits import Values, read_text_and_values
 from tallystick.services.fraud.config import FraudConfig, MonitoredBank, load_config
 from tallystick.services.fraud.model_approval import LOG_FILE, read_approval_state
@@ -25,6 +24,7 @@ from tallystick.services.fraud.monitoring.starter_rules import render_starter_ru
 from tallystick.services.fraud.shared_files import synchronize_directories
 from tallystick.wallet.keys.signers import LocalSigner
 
+RULES_FILE: Final = "monitoring-rules.toml"
 _AUTHOR: Final = "starter rules"
 _ACTIVATOR: Final = "bank setup"
 

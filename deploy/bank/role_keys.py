@@ -79,13 +79,13 @@ class RoleKeys:
             }
             place = " and ".join(sorted(places))
             names = ", ".join(map(_name_key, self._missing))
-            changes.append(Change(f"Create keys {place}: {names}.", self._create_missing_keys))
+            changes.append(Change(f"Create keys {place}: {names}.", self.create_missing_keys))
         if not descriptor_keys.exists():
             description = "Create the gateway's keys for messages from other banks."
             changes.append(Change(description, create_descriptor_keys))
         return changes
 
-    def _create_missing_keys(self) -> None:
+    def create_missing_keys(self) -> None:
         for role in self._missing:
             if role not in self._tokens:
                 self.signers[role] = self.create_key_file(role)

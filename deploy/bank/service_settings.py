@@ -26,6 +26,7 @@ from tallystick.deploy.settings_edits import (
     read_text_and_values,
 )
 from tallystick.network.proofs.governance_records import ATTESTER, ISSUER, SETTLEMENT_ACCOUNT
+from tallystick.services.iso.required_switches import SWITCH_EFFECTS
 from tallystick.services.runtime.books_config import UNLISTED_BOOKS
 from tallystick.services.runtime.books_config import load_config as load_books
 from tallystick.wallet.core.reserve_statement import STATEMENTS_FOLDER
@@ -53,6 +54,7 @@ def plan_books_settings(context: SetupContext) -> tuple[list[Change], str]:
         "webhooks": list(settings.webhooks) or None,
         "keep_years": settings.keep_years,
         "erase_expired": settings.erase_expired or None,
+        "exchange": _locate_exchange(context, path),
     }
     thresholds = {asset.code: asset.low_balance for asset in settings.asset if asset.low_balance}
     if thresholds:
@@ -60,8 +62,6 @@ def plan_books_settings(context: SetupContext) -> tuple[list[Change], str]:
         if not load_books(path).has_one_bank:
             problem = f"low_balance requires owner_bank = {context.bank} in books/books.toml"
             context.file.report("asset", problem)
-    if thresholds or settings.directory:  # a service of release 0.5.0 would refuse this setting
-        generated["exchange"] = _locate_exchange(context, path)
     if len(settings.instance) > 1 and load_books(path).people_keys.startswith(SQLITE):
         problem = "several instances cannot share `people_keys` in SQLite (see books/books.toml)"
         context.file.report("instance[1]", problem)
@@ -85,7 +85,10 @@ def plan_service_settings(
     monitoring = plan_monitoring(context, history.get(folder.fraud_config.name, {}))
     fraud = {**_build_fraud_settings(context, keys, accounts[ATTESTER]), **monitoring.generated}
     gateway = _build_gateway_settings(context, keys, accounts[SETTLEMENT_ACCOUNT])
-    written = history.get(folder.gateway_config.name, {})
+    # An operator's edit of a switch does not stay, because the gateway would not start with it.
+    current = read_text_and_values(folder.gateway_config)[1]
+    switches = {name: current.get(name) for name in (*SWITCH_EFFECTS, "directory")}
+    written = history.get(folder.gateway_config.name, {}) | switches
     return [
         *_plan_file(context, folder.fraud_config, fraud, monitoring.written)[0],
         *monitoring.changes,
@@ -153,11 +156,13 @@ def _build_gateway_settings(
         "payment_id": settings.payment_id or None,
         "instant": settings.instant or None,
         "fund_customer_returns": settings.fund_customer_returns or None,
-        "safe_refunds": settings.safe_refunds or None,
         "withdrawal_bic": settings.reserve.withdrawal_bic if settings.reserve else None,
         "structured_addresses": settings.structured_addresses or None,
         "schedule_orders": settings.schedule_orders or None,
-        **_build_directory_settings(context),
+        "directory": True,
+        "exchange": _locate_exchange(context, context.folder.gateway_config),
+        "banks": list(settings.banks) or None,
+        "safe_refunds": True,
         "may_wait": True,
         "hold_back_hits": True,
         "request_approval": True,
@@ -167,13 +172,6 @@ def _build_gateway_settings(
         ]
         or None,
     }
-
-
-def _build_directory_settings(context: SetupContext) -> dict[str, Any]:
-    if not context.settings.directory:
-        return {}
-    exchange = _locate_exchange(context, context.folder.gateway_config)
-    return {"directory": True, "exchange": exchange, "banks": list(context.settings.banks) or None}
 
 
 def _locate_exchange(context: SetupContext, config: Path) -> str:

@@ -17,7 +17,7 @@ from tallystick.network.transport.https_client import HttpsClient, pinned_tls_co
 from tallystick.network.wire.errors import Refused
 from tallystick.node.config import load_config as load_node
 from tallystick.services.fraud.config import load_config as load_fraud
-from tallystick.services.iso.config import load_config as load_gateway
+from tallystick.services.iso.config import load_unconfirmed_config as load_gateway
 from tallystick.services.iso.interbank.gateway_descriptor import decode_descriptor
 from tallystick.services.runtime.books_config import load_config as load_books
 

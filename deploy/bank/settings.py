@@ -43,6 +43,17 @@ APPROVERS_MAX: Final = bounds.SIGNATURES_MAX - 2
 NAME_LENGTH_MAX: Final = 70
 REMOVAL_ALLOWANCE_MAX: Final = 100
 
+_CONTROLS: Final = {
+    "safe_refunds": "every RJCT allows a refund, and your payment hub must handle BLCK",
+    "four_eyes": (
+        "only the gateway and the `payers` pay alone, and rule changes and screening decisions need "
+        "a second person"
+    ),
+    "directory": "the governor's directory, once published, assigns the BICs",
+    "screening.dual_clearing": "two reviewers must sign to clear a hit",
+}
+"""What every bank does. A stored file may have these settings, but only with the value true."""
+
 _HEADER: Final = re.compile(r"\s*(\[\[?)\s*([\w.-]+)\s*\]")
 _KEY: Final = re.compile(r"""\s*(?:"([^"]*)"|'([^']*)'|([\w-]+))\s*=""")
 _SECRET: Final = re.compile(r"(?<=:)[^\s:/@]+(?=@)|(?:(?<=password=)|(?<=pin-value=))[^\s&;]+")
@@ -77,15 +88,13 @@ class ScreeningSettings:
     """What happens to a payment that cannot be screened. With `report`, the payment settles even if
     a party is on a sanctions list.
     """
-    dual_clearing: bool = True
-    """Whether clearing a sanctions hit needs two reviewers."""
     removal_allowance: int = 0
-    """With `four_eyes`: how many list entries, at most 100, imports may remove or alter between two
-    signed removals. Two reviewers sign this number.
+    """How many list entries, at most 100, imports may remove or alter between two signed removals.
+    Two reviewers sign this number.
     """
     instant_exempt_lists: tuple[str, ...] = ()
-    """With `four_eyes`: the lists against which the payer and the payee of an instant payment are
-    not screened, as under Article 5d of Regulation (EU) 260/2012. Two reviewers sign this.
+    """The lists against which the payer and the payee of an instant payment are not screened, as
+    under Article 5d of Regulation (EU) 260/2012. Two reviewers sign this.
     """
 
 
@@ -178,18 +187,12 @@ class BankSettings:
     """The retention period after a person's last record. Defaults to 5; OFAC requires 10."""
     erase_expired: bool = False
     """Whether a nightly job erases the people whose retention period has ended."""
-    four_eyes: bool = False
-    """Whether only the gateway and the `payers` pay alone, a rule change needs a second person, and
-    two reviewers sign whatever clears a hit or weakens screening. New files set it.
-    """
     treasurers: dict[str, str] = field(default_factory=dict)
     """The staff who prepare and sign the bank's own payments. Maps names to public keys, at most 8
     together with the approvers.
     """
     payers: tuple[str, ...] = ()
-    """With `four_eyes`: the treasurers or approvers who may pay alone. They share the gateway's
-    limits.
-    """
+    """The treasurers or approvers who may pay alone. They share the gateway's limits."""
     readers: tuple[str, ...] = ()
     """The names of the staff who get a read-only token. They need no key."""
     payment_id: Literal["", "any", "uetr", "txid"] = ""
@@ -204,20 +207,14 @@ class BankSettings:
     """
     instant: bool = False
     """Whether your bank sends and receives instant payments. Your hub must answer offers."""
-    safe_refunds: bool = False
-    """Whether every `RJCT` allows a refund. Your hub must handle `BLCK`, an admi.002 for a payment
-    and the outbox kind `credited`. New files set it.
-    """
     fund_customer_returns: bool = False
     """Whether the bank pays its hub's return of a payment to a customer's ledger account, although
-    the customer keeps that money. Without `safe_refunds`, it always does.
+    the customer keeps that money.
     """
     issuer_hsm: str = ""
     """Like `hsm`, but only for the issuer's key. A bank with `hsm` and `[reserve]` needs it."""
     reserve: ReserveSettings | None = None
     """For an issuer: the RTGS account that backs its asset."""
-    directory: bool = False
-    """Whether the governor's directory, once published, assigns the BICs. New files set it."""
 
     @property
     def account_signers(self) -> dict[str, str]:
@@ -239,6 +236,7 @@ class SettingsFile:
         self._has_fatal_problem = False
         document, text = _read_document(self.path)
         self._lines = dict(_iter_setting_lines(text))
+        self._remove_controls(document)
         settings, errors = convert_settings(
             _normalize(normalize_customer_limits(document)), BankSettings, self.path.parent
         )
@@ -249,7 +247,7 @@ class SettingsFile:
         self.settings = replace(settings, bic=bic, exchange=settings.exchange.resolve())
         self._check_identity()
         self._check_people()
-        self._check_four_eyes()
+        self._check_screening()
         self._check_instances()
         self._check_reserve()
         if (settings.group_entries_until or date.max) < (settings.group_entries_from or date.max):
@@ -339,6 +337,15 @@ class SettingsFile:
         for setting, problem in LimitTable(settings.customer_limit, settings.bic).errors:
             self.report(setting, problem)
 
+    def _remove_controls(self, document: dict[str, Any]) -> None:
+        """Take `_CONTROLS` out of the document, and report each one that is not true."""
+        for setting, effect in _CONTROLS.items():
+            table_name, _, name = setting.rpartition(".")
+            table = document.get(table_name) if table_name else document
+            if isinstance(table, dict) and table.pop(name, True) is not True:
+                remedy = "Remove this line, and run `tallystick bank setup`"
+                self.report(setting, f"cannot be turned off: {effect}. {remedy}")
+
     def _check_identity(self) -> None:
         settings = self.settings
         if not parse_free_form_bic(settings.bic):
@@ -420,6 +427,10 @@ class SettingsFile:
                     "readers", f"{name} is also in {owners[login]}; each person has one role"
                 )
             owners[to_login(name)] = "readers"
+        for name in self.settings.payers:
+            if name not in (signers := self.settings.account_signers):
+                problem = f"{name!r} is no treasurer or approver{suggest(name, signers)}"
+                self.report("payers", problem)
 
     def _check_reserve(self) -> None:
         settings = self.settings
@@ -431,29 +442,16 @@ class SettingsFile:
         bic = settings.reserve.withdrawal_bic
         if bic[:8] != settings.bic[:8] or bic == settings.bic:
             self.report("reserve.withdrawal_bic", "must be your BIC with another branch code")
-        if not settings.safe_refunds or settings.fund_customer_returns:
-            problem = (
-                "must be true, without fund_customer_returns, or your hub could return a withdrawal"
-            )
-            self.report("safe_refunds", problem)
+        if settings.fund_customer_returns:
+            problem = "must be false with [reserve], or your hub could return a withdrawal"
+            self.report("fund_customer_returns", problem)
         if settings.hsm and settings.issuer_hsm in ("", settings.hsm):
             self.report("issuer_hsm", "name another token than `hsm`, or the gateway could issue")
 
-    def _check_four_eyes(self) -> None:
+    def _check_screening(self) -> None:
         settings = self.settings
-        for name in settings.payers:
-            if not settings.four_eyes:
-                self.report("payers", "requires four_eyes = true")
-            elif name not in (signers := settings.account_signers):
-                self.report(
-                    "payers", f"{name!r} is no treasurer or approver{suggest(name, signers)}"
-                )
-        if settings.four_eyes and not settings.screening.dual_clearing:
-            self.report("screening.dual_clearing", "cannot be false while four_eyes is true")
         for name in settings.screening.instant_exempt_lists:
-            if not settings.four_eyes:
-                self.report("screening.instant_exempt_lists", "requires four_eyes = true")
-            elif name not in settings.lists:
+            if name not in settings.lists:
                 self.report("screening.instant_exempt_lists", f"{name!r} is not in [lists]")
         if not 0 <= settings.screening.removal_allowance <= REMOVAL_ALLOWANCE_MAX:
             self.report("screening.removal_allowance", f"must be 0 to {REMOVAL_ALLOWANCE_MAX}")

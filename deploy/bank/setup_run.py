@@ -17,8 +17,7 @@ from typing import Final, NamedTuple
 
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank import access_setup, service_settings, store_setup, token_renewal
-from tallystick.deploy.bank.counterparties import Counterparties, OwnFile
-from tallystick.deploy.bank.instant_checks import SANCTIONS_WARNING
+from tallystick.deploy.bank.counterparties import OwnFile
 from tallystick.deploy.bank.layout import BankFolder
 from tallystick.deploy.bank.ledger_plan import LedgerPlan, list_roles, plan_ledger
 from tallystick.deploy.bank.listed_banks import ListedCounterparties
@@ -31,7 +30,6 @@ from tallystick.deploy.bank.setup_approval import SetupApproval, Step
 from tallystick.deploy.bank.setup_context import Change, SetupContext, read_state
 from tallystick.deploy.bank.signing_setup import plan_signed_screening
 from tallystick.deploy.compliance.fraud_folder import record_opened_account
-from tallystick.deploy.compliance.ledger_setup import TIMEOUT_S
 from tallystick.deploy.founding.party_folder import KeySigner, PartyFolder, PasswordPrompt
 from tallystick.network.proofs.governance_records import ACCOUNT_OPENER, SETTLEMENT_ACCOUNT
 from tallystick.network.wire.transactions import Attest, ChangePolicy, ReplaceKeys, SetSigningLimits
@@ -39,24 +37,18 @@ from tallystick.services.iso.interbank.bank_file import BankFile
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.outcomes import Settled
-from tallystick.wallet.core.signing_limits import SIGNERS_LEVEL
+from tallystick.wallet.core.required_level import REQUIRED_LEVEL, describe_required_upgrade
 from tallystick.wallet.errors import Denied, WalletError
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.endpoints import Timeouts
 
-LEVEL_MIN: Final = 7
-"""The first protocol level with signing limits and delegated roles."""
+SEND_TIMEOUT_S: Final = 120.0
 ROUNDS_MAX: Final = 4
 """How often the ledger is planned again because another party opened an account in between."""
 POLL_INTERVAL_S: Final = 1.0
 _TIMEOUTS: Final = Timeouts(connect_s=10.0, answer_s=10.0)
 """Longer than a payment's, because one slow response would end the whole run."""
 _LOOPBACK: Final = re.compile(r"//(127\.|localhost:|\[::1\])")
-_LEVEL_7_WARNING: Final = (
-    "At protocol level 7, the gateway cannot cancel a queued payment alone, one root key can weaken "
-    "dual approval at once, and at most 16 sanctions hits block amounts on the settlement account. "
-    "`tallystick bank check` lists what is not enforced. Ask the governor for level 8."
-)
 _NODE_REMEDY: Final = "Start the node with `network launch`, or after a restore with `node run`."
 _ISSUER_REMEDY: Final = (
     "If this folder was restored from before `network rotate-issuer`, run that command again, and "
@@ -117,9 +109,11 @@ async def _check_network(context: SetupContext) -> list[str]:
     """Check the settings against the ledger, and return the roles that the bank needs."""
     wallet = context.wallet
     try:
+        if (level := (await wallet.level()).level) < REQUIRED_LEVEL:
+            context.file.report("network", describe_required_upgrade(level))
+            context.file.raise_problems()
         await wallet.learn_banks()
         await wallet.learn_assets()
-        level = (await wallet.level()).level
         roles = await list_roles(context)
         if context.settings.reserve is not None:
             await check_reserve(context, context.settings.reserve)
@@ -129,18 +123,6 @@ async def _check_network(context: SetupContext) -> list[str]:
         context.file.report("network", f"{cause}. {remedy}")
         context.file.raise_problems()
         raise
-    if level < LEVEL_MIN:
-        message = f"set-up needs protocol level {LEVEL_MIN}, but the network is at level {level}"
-        context.file.report("network", message)
-    elif level == LEVEL_MIN:
-        context.warn(_LEVEL_7_WARNING)
-    if context.settings.four_eyes and LEVEL_MIN <= level < SIGNERS_LEVEL:
-        context.warn(
-            f"Until protocol level {SIGNERS_LEVEL}, every approver and treasurer can pay alone, and "
-            "one reviewer can lift a block. Repeat this command after the upgrade."
-        )
-    if context.settings.instant and not context.settings.safe_refunds:
-        context.warn(SANCTIONS_WARNING)
     is_remote = any(not _LOOPBACK.search(node.url) for node in wallet.network.endpoints)
     if is_remote and _LOOPBACK.search(f"//{context.settings.gateway}"):
         context.warn("`gateway` is a loopback address, which other machines cannot reach.")
@@ -161,8 +143,7 @@ class SetupRun:
         context = self.context = store.context
         self._store, self._keys, self._report = store, keys, report
         self._first_changes = books_changes
-        counterparties = ListedCounterparties if context.settings.directory else Counterparties
-        self.counterparties = counterparties(store)
+        self.counterparties = ListedCounterparties(store)
         self.own_file = OwnFile(store)
         self.accounts: dict[str, str] = {}
         """The id of each account that exists, by its purpose."""
@@ -207,6 +188,18 @@ class SetupRun:
         return Plan(
             _describe(self._first_changes), signed, _describe(final_changes), others.missing
         )
+
+    async def collect_signatures(self, signing: Signing) -> str:
+        """Sign the plan of a bank that has been set up, and say whose signatures are missing.
+
+        The signatures go into the approval file, where `apply` finds them. Nothing is sent, and no
+        service's settings or data change.
+        """
+        self._keys.create_missing_keys()
+        temporary = self._keys.open_key_file(TEMPORARY) or LocalSigner.generate()
+        ledger, bank_file = await self._plan_signatures(temporary.key)
+        self._sign(ledger, bank_file, temporary, signing)
+        return self.approval.describe_missing()
 
     async def apply(self, signing: Signing) -> bool:
         """Make the changes. Return False if the approval file is waiting for signatures."""
@@ -334,7 +327,7 @@ class SetupRun:
         """Send a step and remove it from the approval file. Return the account that it opened."""
         folder = self.context.folder
         transaction = approvals.build_signed_transaction(step.approval)
-        outcome = await self.context.wallet.send(transaction, timeout_s=TIMEOUT_S)
+        outcome = await self.context.wallet.send(transaction, timeout_s=SEND_TIMEOUT_S)
         opened = outcome.opened if isinstance(outcome, Settled) else None
         if opened:
             record_opened_account(folder.fraud_config, step.purpose, opened.hex())

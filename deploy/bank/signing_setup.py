@@ -44,24 +44,22 @@ async def plan_signed_screening(store: Store) -> list[Change]:
     context, path = store.context, store.context.folder.fraud_config
     policy = await store.read(signed_log.read_policy, Policy())
     settings, reviewers, pin = _read_targets(context)
-    if not (settings.four_eyes or policy.is_enforced or pin):
-        return []
     description = ""
     if await store.read(partial(_is_lost, pin=pin, reviewers=reviewers), bool(pin)):
         description = (
             "Replace the screening log, which is lost, outdated or altered. This reopens every "
             "cleared hit, and no payment is clear until two reviewers accept the new log."
         )
-    elif settings.four_eyes and not policy.is_enforced:
+    elif not policy.is_enforced:
         description = "Require two reviewers' signatures to clear a hit or to weaken screening."
-    elif policy.is_enforced and policy.reviewers != reviewers:
+    elif policy.reviewers != reviewers:
         description = f"Let these reviewers sign screening decisions: {', '.join(reviewers)}."
-    elif policy.is_enforced and settings != policy.settings:
+    elif settings != policy.settings:
         description = "Record the stricter screening settings."
         if policy.needs_signatures(settings):
             description = f"Ask two reviewers to sign: {policy.build_statement(settings)}"
     exemption = Exemption(sorted(set(context.settings.screening.instant_exempt_lists)))
-    if settings.four_eyes and exemption.lists != list(policy.exempt_lists):
+    if exemption.lists != list(policy.exempt_lists):
         step = "Screen instant payments against more lists."
         if policy.needs_signatures(exemption):
             names = ", ".join(exemption.lists)
@@ -99,7 +97,7 @@ def update_log(
     """Make or propose the missing changes, and return the entry to pin."""
     policy = signed_log.lock_policy(connection, bank)
     is_lost = _is_lost(connection, bank, pin, reviewers)
-    if is_lost or (settings.four_eyes and not policy.is_enforced):
+    if is_lost or not policy.is_enforced:
         lists = {
             version.name: sorted(collect_marks(read_entries(connection, version)))
             for version in list_versions(connection, bank)
@@ -109,7 +107,7 @@ def update_log(
         clearances = map(releases.build_clearance, hits)
         payments = releases.load_payment_releases(connection, bank)
         decisions = {item.sentence: item.content_hash for item in (*clearances, *payments)}
-        first_settings = replace(settings, four_eyes=True, removal_allowance=0)
+        first_settings = replace(settings, removal_allowance=0)
         start = Start(reviewers, first_settings, lists, decisions, urandom(16))
         if is_lost:
             for table in (LOG, PROPOSALS):
@@ -145,6 +143,6 @@ def _read_targets(context: SetupContext) -> tuple[Settings, dict[str, bytes], st
     config = load_config(path) if path.exists() else _FIRST_CONFIG
     names = config.require_payer_name, config.require_payee_name
     allowance = bank.screening.removal_allowance
-    settings = Settings(bank.four_eyes, config.screening_threshold, *names, allowance)
+    settings = Settings(True, config.screening_threshold, *names, allowance)
     reviewers = {name: bytes.fromhex(key) for name, key in bank.reviewers.items()}
     return settings, reviewers, config.screening_log.get(str(context.bank), "")

@@ -7,15 +7,14 @@ from collections.abc import Iterator
 
 from tallystick.deploy.bank.ledger_checks import APPROVE, SCREEN, LedgerState, Result
 from tallystick.deploy.bank.settings import BankSettings
-from tallystick.deploy.doctor.findings import error_finding, ok_finding, warning_finding
+from tallystick.deploy.doctor.findings import error_finding, ok_finding
 from tallystick.services.compliance.screening.policy import Policy
-from tallystick.wallet.core.signing_limits import SIGNERS_LEVEL
 
 
 def check_staff(
     state: LedgerState, policy: Policy, settings: BankSettings, setup: str
 ) -> Iterator[Result]:
-    """Yield a line for each person, and each difference from `four_eyes`."""
+    """Yield a line for each person, and each control that `bank setup` has yet to apply."""
     limits = "; ".join(
         f"{entry.per_payment:,} {entry.asset} per payment and {entry.per_day:,} a day"
         for entry in state.allowances
@@ -32,19 +31,13 @@ def check_staff(
             power = f"pay {limits}, cancel held and queued payments, {power}"
         yield (), ok_finding("alone", f"{name} can {power}.")
     for names, power in (
-        (settings.reviewers, _describe_reviewer(state, policy, settings)),
+        (settings.reviewers, _describe_reviewer(state)),
         (settings.readers, "only read"),
         (["The operator"], _describe_operator(policy, limits or "nothing")),
         (["A root key"] if state.root_account.threshold == 1 else [], "replace any account's keys"),
     ):
         yield from (((), ok_finding("alone", f"{name} can {power}.")) for name in names)
-    if not settings.four_eyes:
-        return
-    if state.level < SIGNERS_LEVEL:
-        message = "Every approver can pay alone, and one reviewer can lift a block."
-        remedy = f"Ask the governor for protocol level {SIGNERS_LEVEL}, and run: {setup}"
-        yield (APPROVE,), warning_finding("four eyes", message, remedy)
-    elif names := sorted(payers ^ set(settings.payers)):
+    if names := sorted(payers ^ set(settings.payers)):
         message = f"The ledger and `payers` differ on whether {', '.join(names)} can pay alone."
         yield (APPROVE,), error_finding("four eyes", message, setup)
     signers = set(policy.reviewers.values())
@@ -53,21 +46,20 @@ def check_staff(
         yield (SCREEN,), error_finding("four eyes", message, setup)
 
 
-def _describe_reviewer(state: LedgerState, policy: Policy, settings: BankSettings) -> str:
+def _describe_reviewer(state: LedgerState) -> str:
     amounts = " or ".join(f"{limit:,} {code}" for code, limit in state.two_reviewers_above.items())
     powers = {
         f"release a held payment up to {amounts or 'any amount'}": True,
         "deny a held payment, reorder or cancel a queued one": True,
         "freeze a customer or the whole settlement account": True,
-        "lift a block": state.level < SIGNERS_LEVEL or not amounts,
+        "lift a block": not amounts,
         "change the bank's rules": not state.has_limit_author,
-        "clear a hit": not (policy.is_enforced or settings.screening.dual_clearing),
     }
     return ", ".join(power for power, has_it in powers.items() if has_it) + ", and confirm a hit"
 
 
 def _describe_operator(policy: Policy, limits: str) -> str:
-    screening = "clear a hit and remove a list, unless you set four_eyes = true"
+    screening = "remove a list until `bank setup` has started the screening log"
     if policy.is_enforced:
         remaining = max(0, policy.settings.removal_allowance - policy.removed_count)
         screening = f"withhold a list's update, and remove {remaining} more list entries"

@@ -7,9 +7,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapp
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from operator import attrgetter
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from sqlalchemy import Connection, inspect
 
@@ -18,8 +17,6 @@ from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank.ledger_plan import Account, reviewer_purpose
 from tallystick.deploy.bank.service_settings import SQLITE
 from tallystick.deploy.bank.setup_context import Change, SetupContext
-from tallystick.deploy.compliance.bank_setup import read_sanctions_list
-from tallystick.services.compliance.screening import hits
 from tallystick.services.compliance.screening.lists import (
     EMBARGO_LIST,
     ListVersion,
@@ -47,15 +44,8 @@ from tallystick.services.personal_data.vault import Vault, open_vault
 from tallystick.services.runtime.books_config import BooksConfig, database_url, load_config
 from tallystick.services.runtime.books_database import open_books
 from tallystick.services.sql.connections import Database
-from tallystick.services.sql.session_monitor import is_earlier_release_connected
 
 T = TypeVar("T")
-
-_SETTINGS_BY_FEATURE_LEVEL: Final = {
-    1: ("four_eyes", "instant", "payment_id", "schedule_orders", "structured_addresses"),
-    2: ("directory", "safe_refunds", "screening.instant_exempt_lists"),
-}
-"""The settings that a running instance below each level would disregard."""
 
 
 @dataclass(slots=True)
@@ -137,22 +127,11 @@ async def open_store(context: SetupContext, url: str) -> AsyncIterator[Store]:
                     "the old one; first restore a `tallystick books backup` into it, or run "
                     "`tallystick bank move-database` to move from SQLite to PostgreSQL"
                 )
-            if store.is_ready:
-                await _report_disregarded_settings(context, store.database)
         yield store
     finally:
         await store.database.close()
         if store._vault is not None:
             store._vault.close()
-
-
-async def _report_disregarded_settings(context: SetupContext, database: Database) -> None:
-    problem = "cannot be set while a service runs an earlier release; upgrade it first"
-    for level, names in _SETTINGS_BY_FEATURE_LEVEL.items():
-        if await database.write(is_earlier_release_connected, level):
-            for name in names:
-                if attrgetter(name)(context.settings):
-                    context.file.report(name, problem)
 
 
 def _try_opening(context: SetupContext, config: BooksConfig) -> Database | None:
@@ -172,7 +151,7 @@ async def _has_tables(store: Store, database: Database) -> bool:
 
 
 async def plan_screening(store: Store) -> list[Change]:
-    """Plan the database's tables, the sanctions lists, the embargoes and dual clearing."""
+    """Plan the database's tables, the sanctions lists and the embargoes."""
     context = store.context
     settings = context.settings
     changes = [] if store.is_ready else [Change("Create the books database.", store.prepare)]
@@ -184,7 +163,7 @@ async def plan_screening(store: Store) -> list[Change]:
     is_first_run = not context.folder.gateway_config.exists()
     for name, path in settings.lists.items():
         with context.file.checking(f"lists.{name}", is_fatal=is_first_run):
-            content = read_sanctions_list(name, _resolve_path(context, path))
+            content = _read_sanctions_list(context, name.lower(), path)
             changes += await _plan_import(store, name.lower(), content, versions.get(name.lower()))
             missing.discard(name.lower())
             if problem := list_import.describe_future_date(content, unix_ms()):
@@ -204,12 +183,6 @@ async def plan_screening(store: Store) -> list[Change]:
     is_lifting = EMBARGO_LIST in policy.lists and EMBARGO_LIST in context.state.lists
     if settings.screening.embargoes or is_lifting:
         names.append(EMBARGO_LIST)
-    is_dual = settings.screening.dual_clearing or policy.is_enforced
-    if is_dual != await store.read(hits.requires_dual_approval_to_clear, False):
-        reviewers = "two reviewers" if is_dual else "one reviewer, instead of two,"
-        description = f"Require {reviewers} to clear a hit."
-        switch = store.defer(hits.set_dual_approval_to_clear, is_dual)
-        changes.append(Change(description, switch))
 
     def record_lists() -> None:
         context.state.lists = names
@@ -241,8 +214,11 @@ async def _plan_embargoes(store: Store, version: ListVersion | None) -> list[Cha
     return [Change(" ".join(sentences), action)]
 
 
-def _resolve_path(context: SetupContext, path: str) -> str:
-    return str(context.folder.path / Path(path).expanduser())
+def _read_sanctions_list(context: SetupContext, name: str, path: str) -> SanctionsList:
+    """Read a list in the format that its name implies."""
+    list_import.check_list_name(name)
+    read = list_import.READERS.get(name, list_import.READERS["opensanctions"])
+    return read(context.folder.path / Path(path).expanduser())
 
 
 async def _plan_import(
@@ -271,8 +247,7 @@ async def _plan_import(
             ids = {entry.id for entry in decode_entries(name, stored or b"", current.digest)}
             if removed := ids - {entry.id for entry in content.entries}:
                 description += f" No longer listed: {len(removed):,}."
-                if context.settings.four_eyes:
-                    description += " Beyond the allowance, only signed removals apply."
+                description += " Beyond the allowance, only signed removals apply."
     return [Change(description, store.defer(list_import.import_list, name, content))]
 
 

@@ -5,33 +5,25 @@ An asset without an amount always needs two reviewers, so adding an asset raises
 """
 
 from collections.abc import Sequence
-from typing import Final
 
 from tallystick.network.proofs.governance_records import FORMER_THRESHOLDS_RECORD, AppointmentRecord
 from tallystick.network.wire.transactions import Appoint, TwoAbove
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.change_description import format_grouped_amount
 from tallystick.wallet.core.display_text import format_timestamp
-from tallystick.wallet.errors import NotAccepted
-
-NOTICE_LEVEL: Final = 8
 
 
-async def describe_notice(wallet: Wallet, current: AppointmentRecord, new: Appoint) -> str:
+def describe_notice(wallet: Wallet, current: AppointmentRecord, new: Appoint) -> str:
     """Return what a plan adds about an appointment that one root key signs, or ""."""
     amounts = _format_lower_amounts(wallet, current.two_above, new.two_above)
-    if not amounts or not current.two_above or (await wallet.level()).level < NOTICE_LEVEL:
+    if not amounts or not current.two_above:
         return ""
     return f" Because one root key signs this, two must release above {amounts} for 7 more days."
 
 
 async def fetch_notice(wallet: Wallet, bank: int, current: Sequence[TwoAbove]) -> str:
     """Return a message about the lower amounts that still apply, or ""."""
-    try:
-        name = f"former-thresholds/{bank}"
-        former = await wallet._fetch_record_value(name, FORMER_THRESHOLDS_RECORD)
-    except NotAccepted:  # a node of an earlier release does not serve this record
-        return ""
+    former = await wallet._fetch_record_value(f"former-thresholds/{bank}", FORMER_THRESHOLDS_RECORD)
     if former is None or former.until_ms <= wallet.checker.time_ms:
         return ""
     amounts = _format_lower_amounts(wallet, former.two_above, current)

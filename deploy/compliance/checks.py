@@ -24,10 +24,10 @@ from tallystick.deploy.doctor.findings import (
 from tallystick.services.compliance.cases.pending_payments import find_pending_hits
 from tallystick.services.compliance.cases.refused_controls import count_refused_controls
 from tallystick.services.compliance.restores.reopening import read_restored_ms
-from tallystick.services.compliance.screening.hits import requires_dual_approval_to_clear
 from tallystick.services.compliance.screening.lists import count_lost_freezes
+from tallystick.services.compliance.screening.policy import Policy
+from tallystick.services.compliance.screening.signed_log import read_policy
 from tallystick.services.compliance.screening.stopped_payments import load_stopped_payments
-from tallystick.services.database.queries.active_limits import get_protocol_level
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.tables.screening import STOPPED
 from tallystick.services.database.tables.user_data import APPROVALS
@@ -47,8 +47,9 @@ from tallystick.services.fraud.screening.composition import open_screener
 from tallystick.services.fraud.screening.coverage import read_coverage
 from tallystick.services.fraud.shared_files import synchronize_directories
 
-PAUSING_LEVEL: Final = 7
-"""The first protocol level at which a hit pauses pending payments."""
+SETUP_REMEDY: Final = (
+    "Run `tallystick bank setup`. Without a bank.toml, see docs/guides/set-up-compliance.md."
+)
 BOOKS_LAG_MS_MAX: Final = 120_000
 """An idle network produces a block at least once a minute."""
 READYZ_TIMEOUT_S: Final = 10.0
@@ -79,10 +80,8 @@ async def check_bank(path: Path, bank_text: str) -> list[Finding]:
             await checks.check_connection(),
             *checks.check_sanctions_lists(await books.database.read(read_bank_status, bank)),
             *await books.run_query(lambda snapshot: list(checks.check_waiting(snapshot))),
-            checks.check_customer_names(await count_unnamed_customers(books, config, path, bank)),
-            checks.check_hit_dual_approval(
-                await books.database.read(requires_dual_approval_to_clear, bank)
-            ),
+            checks.check_customer_names(await _count_unnamed_customers(books, config, path, bank)),
+            checks.check_screening_log(await books.database.read(read_policy, bank)),
             checks.check_monitoring(),
             checks.check_model(),
         ]
@@ -90,8 +89,8 @@ async def check_bank(path: Path, bank_text: str) -> list[Finding]:
         await books.database.close()
 
 
-async def count_unnamed_customers(books: Books, config: FraudConfig, path: Path, bank: int) -> int:
-    """Count the bank's accounts without a name, other than those that `init` has opened."""
+async def _count_unnamed_customers(books: Books, config: FraudConfig, path: Path, bank: int) -> int:
+    """Count the bank's accounts without a name, other than those that set-up has opened."""
     own_accounts = set(map(bytes.fromhex, (config.account, *read_opened_accounts(path).values())))
     async with open_screener(config, books) as screener:
         return await books.run_query(count_unnamed_accounts, screener.vault, bank, own_accounts)
@@ -104,31 +103,21 @@ class _BankChecks:
         self._config, self._bank, self._genesis = config, bank, books.genesis
         self._config_option = config_option
         self._name = name
-        self._init_command = f"tallystick compliance init --as {self._name}{config_option}"
 
     def check_ledger(self, snapshot: ReadSnapshot) -> Iterator[Finding]:
-        """Check that the ledger's rules, roles and protocol level enforce screening."""
+        """Check that the ledger's rules and roles enforce screening."""
         if unix_ms() - snapshot.as_of.time_ms > BOOKS_LAG_MS_MAX:
             message = "The books service is behind the ledger, so these findings may be outdated."
             yield error_finding("books", message, "Start the books service, or see its log.")
         coverage = read_coverage(snapshot, self._bank)
         gaps = coverage.describe_gaps()
-        remedy = (
-            f"{self._init_command} --if-missing hold" if coverage.fail_open else self._init_command
-        )
-        yield from (error_finding("ledger", gap, remedy) for gap in gaps)
+        yield from (error_finding("ledger", gap, SETUP_REMEDY) for gap in gaps)
         if coverage.attester is not None and coverage.attester.hex() != self._config.account:
             message = f"The attester is {coverage.attester.hex()}, not the `account` in fraud.toml."
             yield error_finding("ledger", message, "Correct `account`, or assign the role to it.")
         elif not gaps:
             yield ok_finding("ledger", "Hits and unscreened payments are stopped in every asset.")
-        if (level := get_protocol_level(snapshot)) < PAUSING_LEVEL:
-            yield error_finding(
-                "pending payments",
-                f"At protocol level {level}, a hit does not stop a payment that is already pending.",
-                f"Ask the governor to upgrade the network to level {PAUSING_LEVEL}.",
-            )
-        elif self._config.token is None:
+        if self._config.token is None:
             yield error_finding(
                 "pending payments",
                 "The service has no token with which to pause payments or freeze a customer.",
@@ -222,12 +211,13 @@ class _BankChecks:
         message += " Their holders can pay without being screened."
         return error_finding("customers", message, f"{remedy}, and set require_payer_name = true")
 
-    def check_hit_dual_approval(self, is_required: bool) -> Finding:
-        if is_required:
+    def check_screening_log(self, policy: Policy) -> Finding:
+        if policy.is_enforced:
             return ok_finding("clearing", "Clearing a hit needs two officers.")
-        bank_options = f"--bank {self._name}{self._config_option}"
-        remedy = f"tallystick fraud screening set --dual-clearing {bank_options}"
-        return warning_finding("clearing", "One officer can clear a hit alone.", remedy)
+        message = "The screening log has not been started, so no hit can be cleared."
+        options = f"--bank {self._name}{self._config_option}"
+        remedy = f"tallystick fraud screening set-reviewers NAME=KEY NAME=KEY {options}"
+        return error_finding("clearing", message, remedy)
 
     def check_monitoring(self) -> Finding:
         remedy = 'See "Activate the rules" in docs/guides/monitoring-rules.md.'
@@ -246,7 +236,7 @@ class _BankChecks:
         config = self._config
         state = read_approval_state(config.models, config.keys, config.trusted_until)
         remedy = self._format_approval_command(
-            f"approve {state.shadow[:12]}" if state.shadow else f"train --features {VERSION}"
+            f"approve {state.shadow[:12]}" if state.shadow else "train"
         )
         if state.active is None:
             return warning_finding("model", "No fraud model is approved.", remedy)

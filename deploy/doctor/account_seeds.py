@@ -19,7 +19,8 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.bank_changes import BankStanding
 from tallystick.wallet.core.display_text import format_timestamp
 from tallystick.wallet.core.endorser_description import describe_endorser_change
-from tallystick.wallet.core.upgrade_readiness import REPLACE_SEED_COMMAND, SEEDS_LEVEL
+from tallystick.wallet.core.required_level import REQUIRED_LEVEL, describe_required_upgrade
+from tallystick.wallet.core.upgrade_readiness import REPLACE_SEED_COMMAND
 from tallystick.wallet.errors import Denied, WalletError
 from tallystick.wallet.transport.app_token import AppToken
 from tallystick.wallet.transport.secret_file import read_secret_text
@@ -43,7 +44,6 @@ def diagnose_seeds(network: Path, token_file: Path) -> list[Finding]:
 
 
 async def _check_root_account_seeds(wallet: Wallet) -> list[Finding]:
-    level = (await wallet.level()).level
     findings, refusal = [], ""
     for bank in await wallet.learn_banks():
         try:
@@ -51,19 +51,21 @@ async def _check_root_account_seeds(wallet: Wallet) -> list[Finding]:
         except Denied as error:
             refusal = error.message
         else:
-            findings.append(_build_seed_finding(bank, is_public, level))
-            if level >= SEEDS_LEVEL:
-                findings += diagnose_bank_status(await wallet.bank_standing(bank.id))
-    return findings or [unchecked_finding(_SUBJECT, refusal, "use a bank's token with read:own")]
+            findings.append(_build_seed_finding(bank, is_public))
+            findings += diagnose_bank_status(await wallet.bank_standing(bank.id))
+    if not findings:
+        findings.append(unchecked_finding(_SUBJECT, refusal, "use a bank's token with read:own"))
+    if (level := (await wallet.level()).level) < REQUIRED_LEVEL:
+        problem, _, remedy = describe_required_upgrade(level).partition("; ")
+        findings.insert(0, warning_finding("protocol level", problem, remedy))
+    return findings
 
 
-def _build_seed_finding(bank: Bank, is_public: bool, level: int) -> Finding:
+def _build_seed_finding(bank: Bank, is_public: bool) -> Finding:
     subject = f"{_SUBJECT} of {bank.name}"
     if not is_public:
         return ok_finding(subject, "replaced")
     remedy = REPLACE_SEED_COMMAND.format(bank=bank.name)
-    if level < SEEDS_LEVEL:
-        remedy = f"after the network's upgrade to protocol level {SEEDS_LEVEL}: {remedy}"
     source = "the genesis file" if bank.is_founder else "its admission"
     problem = f"is in {source}, so other banks can work out its balances and daily totals"
     return warning_finding(subject, problem, remedy)

@@ -19,8 +19,7 @@ from tallystick.wallet.transport.books_shards import parse_token_bank
 
 _SUBJECT: Final = "used ids"
 _REMEDY: Final = (
-    "ask the operators to upgrade and start their validators, and to search their logs for "
-    '"id history"'
+    'ask the operators to start their validators, and to search their logs for "id history"'
 )
 
 

@@ -27,20 +27,14 @@ bic = ""
 gateway = {gateway}
 
 # Set-up writes your public file to this folder, and reads the other banks' files from it. If you
-# name the banks, it uses only their files, and waits for them.
+# name the banks, it uses only their files, and waits for them. Once the governor publishes a
+# directory there, it decides which bank has which BIC.
 exchange = {exchange}
 # banks = [{banks}]
 
-# Once the governor publishes a directory there, it decides which bank has which BIC.
-directory = true
-
 # No one member of staff can pay, change a rule, clear a sanctions hit or weaken screening.
-four_eyes = true
 # payers = ["Tara Novak"]             # exceptions, who pay alone within the gateway's limits
 # readers = ["Rui Costa"]             # staff who only read
-
-# Every RJCT allows your payment hub to refund its customer. Blocked funds get BLCK instead.
-safe_refunds = true
 
 # Your payment hub's interbank payments all have a UETR. If none has, as in SEPA, set "txid".
 payment_id = "uetr"                   # permanent once used; "any" accepts both, and is slower

@@ -23,7 +23,7 @@ from tallystick.network.wire.text_checks import is_valid_name
 from tallystick.network.wire.transactions import Bytes16, TimeMs
 from tallystick.node.config import PEERS_MAX
 from tallystick.services.database.time_zones import load_time_zone
-from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES, SEEDS_LEVEL
+from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES
 
 GOVERNOR: Final = ParticipantId(1)
 JOINT_GOVERNOR_NAME: Final = "governor"
@@ -65,8 +65,11 @@ class Charter(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """2 if the charter has a time zone. Earlier releases can read any other charter."""
     name: Name
     engine: EngineName
-    level: Annotated[int, Meta(ge=SEEDS_LEVEL, lt=2**16)]
-    """The protocol level to which the parties upgrade the network when they launch it."""
+    level: Annotated[int, Meta(ge=7, lt=2**16)]
+    """The protocol level to which the parties upgrade the network when they launch it.
+
+    A new charter has the newest level. The stored charters of existing networks go back to 7.
+    """
     created_ms: TimeMs
     nonce: Bytes16
     """Distinguishes charters with equal terms. It is also a joint governor's first, public seed."""

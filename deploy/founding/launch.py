@@ -27,7 +27,8 @@ from tallystick.wallet.approval_builder import build_approval
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import approvals, tx_builder
 from tallystick.wallet.core.approvals import Approval
-from tallystick.wallet.core.upgrade_readiness import SEEDS_LEVEL, ReadyAnswer, verify_readiness
+from tallystick.wallet.core.required_level import REQUIRED_LEVEL, describe_required_upgrade
+from tallystick.wallet.core.upgrade_readiness import ReadyAnswer, verify_readiness
 from tallystick.wallet.errors import NotFound, SignerUnavailable, WalletError
 from tallystick.wallet.governance.protocol_upgrade import (
     collect_latest_readiness,
@@ -63,7 +64,7 @@ class Launch:
         self._founding = founding
         self._exchange = exchange
         self._descriptor = folder.read_descriptor()
-        self._target_level = SEEDS_LEVEL if founding is None else founding.charter.level
+        self._target_level = REQUIRED_LEVEL if founding is None else founding.charter.level
         self._is_coordinator = (
             founding is not None and founding.charter.coordinator.name == folder.name
         )
@@ -133,7 +134,9 @@ class Launch:
                 self._key_holder.sign_proposal(wallet)
         if level < self._target_level:
             if self._founding is None:
-                raise Waiting(f"the node to catch up to protocol level {self._target_level}")
+                raise Waiting(
+                    f"the node to catch up. If it has, {describe_required_upgrade(level)}"
+                )
             sender = self._founding.charter.coordinator.name
             raise Waiting(f"{sender} to upgrade the network from protocol level {level}")
         if self._must_replace_seed:
@@ -194,10 +197,9 @@ class Launch:
             self._folder.name if self._key_holder is None else JOINT_GOVERNOR_NAME
         ]
         account = wallet.terms.root_account(GOVERNOR)
-        needs_seed = self._key_holder is not None and (
-            level < SEEDS_LEVEL or await wallet.has_public_seed(account)
-        )
-        if level >= self._target_level and not needs_seed:
+        if level >= self._target_level and (
+            self._key_holder is None or not await wallet.has_public_seed(account)
+        ):
             return level
         if self._key_holder is None:
             transactions = await self._build_upgrades(wallet, level)

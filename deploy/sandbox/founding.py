@@ -23,7 +23,7 @@ LIST_FILE: Final = "own.csv"
 def build_bank_settings(
     name: str, bic: str, first_port: int, keys: Mapping[str, str], limited_ibans: Mapping[str, str]
 ) -> dict[str, Any]:
-    """Return the content of a `bank.toml` with every control on.
+    """Return the content of a `bank.toml`.
 
     `keys` has each person's public key. `limited_ibans` has the customer for whom the bank will
     `hold` or `reject` above 1,000 EUR a day.
@@ -34,8 +34,6 @@ def build_bank_settings(
         "gateway": f"{HOST}:{first_port + GATEWAY_OFFSET}",
         "fraud_listen": f"{HOST}:{first_port + FRAUD_OFFSET}",
         "exchange": "../exchange",
-        "four_eyes": True,
-        "safe_refunds": True,
         "payers": [TREASURER],
         "asset": [
             {"code": code, "per_payment": "10,000.00", "per_day": "500,000.00"} for code in ASSETS

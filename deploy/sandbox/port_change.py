@@ -68,9 +68,8 @@ async def announce_gateways(sandbox: Sandbox) -> None:
             setup = await stack.enter_async_context(open_setup(bank.folder, None, lambda _: None))
             await _publish_gateway(bank, setup)
             setups.append(setup)
-        if any(setup.context.settings.directory for setup in setups):
-            await _wait_for_node(sandbox.folder / CENTRAL_BANK)
-            await publish_directory(sandbox)
+        await _wait_for_node(sandbox.folder / CENTRAL_BANK)
+        await publish_directory(sandbox)
         for setup in setups:
             await setup.apply_changes(await setup.counterparties.plan_moves())
 

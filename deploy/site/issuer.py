@@ -9,7 +9,6 @@ from joserfc.jwk import ECKey
 
 from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
-from tallystick.common.errors import OperationalError
 from tallystick.common.fallback_tokens import read_unverified_claims
 from tallystick.common.terminal_output import print_warning
 from tallystick.deploy.credentials.tokens import (
@@ -43,18 +42,11 @@ class IssuerRotation(NamedTuple):
     """By node: the HTTP status for a new token, or 0 for no response."""
 
 
-def rotate_token_issuer(folder: Path, grace_hours: int, *, force: bool) -> IssuerRotation:
+def rotate_token_issuer(folder: Path, grace_hours: int) -> IssuerRotation:
     """Replace the key. The old key's tokens stay valid for `grace_hours`."""
     party = PartyFolder.load(folder)
     tokens_dir, now_s = party.path / "tokens", unix_ms() // 1_000
     network = NetworkFile.load(party.path)
-    statuses = asyncio.run(_probe_nodes(network, party.read_token(party.name)))
-    if not force and (outdated := [name for name, code in statuses.items() if code == 404]):
-        raise OperationalError(
-            f"the node of {', '.join(outdated)} runs release 0.3.0 or earlier, and would "
-            "refuse your new tokens. Wait for its upgrade, or pass --force and ask its "
-            "operator to copy your tokens/jwks.json into `keys` in issuers.toml"
-        )
     valid_until_s = now_s + grace_hours * 3_600 if grace_hours else 0  # clocks may differ
     key = rotate_issuer_key(tokens_dir, load_issuer(tokens_dir), valid_until_s)
     names = _sign_tokens_again(party, key, now_s)

@@ -285,8 +285,8 @@ def build_gateway_service(settings: IsoConfig, config: Path, name: str) -> Servi
         settings.token,
         books_settings.tls_key,
         books_settings.token,
+        settings.card_keys,
     )
-    descriptor_key_files = (settings.card_keys,) if settings.hand_over else ()
     writable_dirs = (
         resolve_symlinks_safely(settings.folder),
         *_list_books_writable_dirs(books_settings, books_config),
@@ -301,7 +301,7 @@ def build_gateway_service(settings: IsoConfig, config: Path, name: str) -> Servi
         config=config,
         code=installation_paths(),
         writable=tuple(dict.fromkeys(writable_dirs)),
-        private=tuple(resolve_symlinks_safely(path) for path in (*secrets, *descriptor_key_files)),
+        private=tuple(resolve_symlinks_safely(path) for path in secrets),
         uses_pkcs11=isinstance(settings.keystore, ExternalKey),
         credentials=_list_url_files(books_settings, books_config),
         books_config=books_config,

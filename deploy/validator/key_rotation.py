@@ -12,7 +12,6 @@ from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
 
 from tallystick.common.errors import OperationalError, require_present
-from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.contracts.state import MEMBERSHIP
 from tallystick.deploy.validator.rotation_files import RotationFiles
 from tallystick.network.wire.membership import MemberEntry
@@ -20,6 +19,7 @@ from tallystick.network.wire.transactions import ActivateSpare
 from tallystick.node.config import NodeConfig
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome, Settled
+from tallystick.wallet.core.required_level import REQUIRED_LEVEL, describe_required_upgrade
 from tallystick.wallet.core.tx_builder import build_activate_spare, parse_id
 from tallystick.wallet.errors import BadFile, NotFound, WalletError
 
@@ -145,13 +145,8 @@ class KeyRotation:
                 f"the root account of participant {entry.participant}, which operates validator "
                 f"{entry.id}, must sign; select it with --as or --keystore"
             )
-        network = await self._wallet.level()
-        level = LEVELS.get(network.level)
-        if level is not None and not level.rotates_validator_keys:
-            raise OperationalError(
-                "key rotation requires protocol level 7; the governor upgrades the network with "
-                "`tallystick network level raise --latest`"
-            )
+        if (level := (await self._wallet.level()).level) < REQUIRED_LEVEL:
+            raise OperationalError(describe_required_upgrade(level))
         if not self._files.is_node_running():
             raise OperationalError(
                 f"validator {entry.id} is not running from these files. Start it, or run this "

@@ -7,13 +7,7 @@ from typing import Protocol
 
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.sandbox.certify.proxy import FaultProxy
-from tallystick.deploy.sandbox.certify.scenarios import (
-    NEED_SAFE_REFUNDS,
-    SCENARIOS,
-    Certification,
-    HubMistake,
-)
-from tallystick.deploy.sandbox.certify.staff import has_safe_refunds
+from tallystick.deploy.sandbox.certify.scenarios import SCENARIOS, Certification, HubMistake
 from tallystick.deploy.sandbox.layout import Sandbox
 from tallystick.hub import Customer
 from tallystick.hub.samples import DEBTOR
@@ -42,7 +36,7 @@ def certify_hub(
     sandbox.require_running()
     proxy = FaultProxy(sandbox.own)
     run = Certification(sandbox, proxy, hub.order_payment, hub.read_balance, timeout_s, delay_s)
-    mistakes: dict[str, str | None] = dict.fromkeys(_select_playable(sandbox, [*names], report))
+    mistakes: dict[str, str | None] = dict.fromkeys(names)
     with proxy.serve(sandbox.own.first_port + _PORT_OFFSET) as url:
         report(f"Give {DEBTOR.name} the account {DEBTOR.iban} with at least 100 EUR.")
         report(f"Connect your hub to {url}, with its usual token and certificate.")
@@ -58,20 +52,3 @@ def certify_hub(
                 mistakes[name] = str(mistake)
             report(f"  FAILED: {mistakes[name]}" if mistakes[name] else "  passed")
     return mistakes
-
-
-def _select_playable(
-    sandbox: Sandbox, names: list[str], report: Callable[[str], None]
-) -> list[str]:
-    """Omit the scenarios that the sandbox of an earlier release cannot play, and say so."""
-    omitted = [name for name in names if name in NEED_SAFE_REFUNDS]
-    if not omitted or has_safe_refunds(sandbox.own):
-        return names
-    problem = (
-        f"this sandbox lacks `safe_refunds`, so it cannot play {', '.join(omitted)}; "
-        "`tallystick sandbox --reset` replaces it with one that can"
-    )
-    if omitted == names:
-        raise OperationalError(problem)
-    report(f"Warning: {problem}.")
-    return [name for name in names if name not in omitted]

@@ -29,7 +29,6 @@ T = TypeVar("T")
 UNKNOWN_CUSTOMER: Final = replace(DEBTOR, name="Petra Lindner", iban="DE62370400440532013001")
 LEDGER_CUSTOMER: Final = replace(DEBTOR, name="Alice Weber", iban="DE35370400440532013002")
 RETURNED_SHARE: Final = Decimal("0.8")
-NEED_SAFE_REFUNDS: Final = ("blocked-funds", "conflicting-duplicate", "ledger-credit")
 INSTANT_ATTEMPTS: Final = 3
 """A busy machine can miss an instant payment's deadline through no fault of the hub."""
 _TIMEOUT_REASONS: Final = ("AB03", "AB05", "AB06", "AB08")

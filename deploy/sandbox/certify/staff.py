@@ -27,10 +27,6 @@ HIT_POLL_S: Final = 0.5
 HIT_POLLS_MAX: Final = 240
 
 
-def has_safe_refunds(bank: SandboxBank) -> bool:
-    return bool(_read_gateway_settings(bank).get("safe_refunds"))
-
-
 def confirm_hit(bank: SandboxBank, party: Customer) -> ScreeningHit:
     """Wait for the sanctions hit on a party, confirm it and return it."""
 
