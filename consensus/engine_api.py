@@ -89,8 +89,6 @@ class CaughtUp(Struct, frozen=True):
 
 class PeerUp(Struct, frozen=True):
     peer: NodeId
-    is_legacy: bool = False
-    """True if the peer runs release 0.5.0 or earlier, which cannot decode complaints."""
 
 
 class PeerDown(Struct, frozen=True):

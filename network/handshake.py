@@ -22,8 +22,7 @@ PROTOCOL_VERSION = 4
 SUBPROTOCOL = "tallystick.peer.4.1"
 """The WebSocket subprotocol (RFC 6455, section 1.9) that adds complaints and probes to version 4.
 
-Releases up to 0.5.0 refuse a changed hello and ban the sender of unknown messages, but ignore an
-offered subprotocol. A peer that connects without it is called a legacy peer.
+Releases up to 0.5.0 send the same hello, so only its absence identifies them. They are refused.
 """
 
 OBSERVER_ID_MIN = 1_000
@@ -106,6 +105,19 @@ def should_dial(local_id: NodeId, peer_id: NodeId) -> bool:
     if get_role(peer_id) is Role.OBSERVER:
         return False
     return get_role(local_id) is Role.OBSERVER or local_id < peer_id
+
+
+def find_subprotocol_error(agreed: str | None, local_id: NodeId, peer_id: NodeId) -> str | None:
+    """Return the refusal message for a peer that has not agreed to `SUBPROTOCOL`, or None.
+
+    Both nodes log the message, so it names them by their ids.
+    """
+    if agreed == SUBPROTOCOL:
+        return None
+    return (
+        f"node {peer_id} runs release 0.5.0 or earlier, but node {local_id} connects only to "
+        f"release 0.6.0 or later; upgrade node {peer_id}"
+    )
 
 
 def find_hello_error(local: Hello, remote: Hello, authenticated_id: NodeId) -> str | None:

@@ -43,10 +43,10 @@ def complain(state: PbftState, view: View, cause: Cause) -> None:
 
 
 def send_complaint(state: PbftState, peers: Iterable[NodeId]) -> None:
-    """Send our current complaint, if any, to those of `peers` that can decode it."""
+    """Send our current complaint, if any, to `peers`."""
     own_id = state.setup.node_id
     if _has_complained(state, own_id, state.view):
-        for peer in sorted(set(peers) - state.legacy_peers):
+        for peer in sorted(peers):
             state.send(Complaint(state.setup.epoch, state.complaints[own_id]), peer)
 
 
@@ -84,11 +84,9 @@ def tally_complaints(state: PbftState) -> View | None:
         return None
     supported_view = sorted(state.complaints.values(), reverse=True)[state.max_faulty]
     complain(state, supported_view, Cause.REPEATED)
-    # A legacy peer cannot repeat a complaint, but it follows f+1 VIEW-CHANGE messages.
-    views = state.complaints | dict.fromkeys(state.legacy_peers, supported_view)
-    if len(views) < state.quorum:
+    if len(state.complaints) < state.quorum:
         return None
-    return sorted(views.values(), reverse=True)[state.quorum - 1]
+    return sorted(state.complaints.values(), reverse=True)[state.quorum - 1]
 
 
 def _has_complained(state: PbftState, member: NodeId, view: View) -> bool:

@@ -165,11 +165,10 @@ class Pbft:
                 is_superseded = rollback_detection.halt_if_superseded(state, certificate.view)
                 if not is_superseded and certificate.height > state.final_height:
                     normal_case.on_finalized(state, certificate, now_ms)
-            case PeerUp(peer, is_legacy):
-                self._on_peer_up(peer, is_legacy, now_ms)
+            case PeerUp(peer):
+                self._on_peer_up(peer, now_ms)
             case PeerDown(peer):
                 state.connected.discard(peer)
-                state.legacy_peers.discard(peer)
                 if state.active and peer == state.leader:
                     state.view_timer.on_leader_disconnected(now_ms)
             case ReadIndex(read_round):
@@ -189,11 +188,9 @@ class Pbft:
                 assert_never(event)
         return True
 
-    def _on_peer_up(self, peer: NodeId, is_legacy: bool, now_ms: int) -> None:
+    def _on_peer_up(self, peer: NodeId, now_ms: int) -> None:
         state = self._state
         state.connected.add(peer)
-        if is_legacy:
-            state.legacy_peers.add(peer)
         if peer == state.leader:
             state.view_timer.on_leader_reconnected()
         if len(state.connected) + 1 == state.quorum:

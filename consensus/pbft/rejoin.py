@@ -1,9 +1,8 @@
 """Brings back a validator that has left the view alone, by changing to the next view.
 
-That can happen after a restart, or while a peer runs release 0.5.0 or pretends to. Such a validator
-must never vote in the old view again, because its VIEW-CHANGE message would then omit a
-certificate. It keeps reporting its status. The leader responds by complaining about its own view,
-and the followers complain if it does not.
+That can happen after a restart. Such a validator must never vote in the old view again, because its
+VIEW-CHANGE message would then omit a certificate. It keeps reporting its status. The leader
+responds by complaining about its own view, and the followers complain if it does not.
 
 A malicious validator can send the same reports, so a view is given up only once it is a minute old.
 """

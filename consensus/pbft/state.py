@@ -184,8 +184,6 @@ class PbftState:
     """One statement from each other validator, which survives a restart."""
     connected: set[NodeId] = field(default_factory=set)
     """The validators that we are connected to."""
-    legacy_peers: set[NodeId] = field(default_factory=set)
-    """Those of them that cannot decode complaints."""
     complaints: dict[NodeId, View] = field(default_factory=dict)
     """The latest view that each validator wants to end, if it is `view` or a later one."""
     term: LeaderTerm | None = None

@@ -10,7 +10,7 @@ in `tallystick.network.handshake`, `tallystick.network.peer_rate_limits` and
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Protocol
+from typing import NoReturn, Protocol
 
 import structlog
 from aiohttp import ClientWebSocketResponse, WSMsgType, web
@@ -19,13 +19,13 @@ from tallystick.network.handshake import (
     CHANNELS,
     HELLO_SECONDS_MAX,
     KEEPALIVE_SECONDS,
-    SUBPROTOCOL,
     Hello,
     Refusal,
     decode_session_frame,
     encode_hello_frame,
     encode_refusal_frame,
     find_hello_error,
+    find_subprotocol_error,
     get_role,
 )
 from tallystick.network.peer_rate_limits import PeerBudget
@@ -51,7 +51,7 @@ _log = structlog.get_logger("link")
 class PeerSink(Protocol):
     """Receives peer frames and events. Called on the event loop thread, never after `stop`."""
 
-    def on_peer_up(self, peer: NodeId, is_legacy: bool) -> None: ...
+    def on_peer_up(self, peer: NodeId) -> None: ...
 
     def on_peer_down(self, peer: NodeId) -> None: ...
 
@@ -86,13 +86,6 @@ class PeerConnection:
         self._close_reason: str | None = None
         self._busy_ms = 0
         """How long the reader has worked since it last yielded."""
-
-    @property
-    def is_legacy(self) -> bool:
-        """True if the peer has not agreed to `SUBPROTOCOL`."""
-        if isinstance(self._socket, web.WebSocketResponse):
-            return self._socket.ws_protocol != SUBPROTOCOL
-        return self._socket.protocol != SUBPROTOCOL
 
     def send(self, frame: bytes, promise: bool) -> None:
         """Queue a frame. Closes the connection if a frame that must not be dropped does not fit."""
@@ -248,6 +241,10 @@ async def exchange_hellos(socket: Socket, local_hello: Hello, authenticated_id: 
 
     Raises `HelloRefused` if the nodes are incompatible, after sending the reason to the peer.
     """
+    # This refusal replaces the hello, so that the peer never regards the connection as open.
+    subprotocol = _get_subprotocol(socket)
+    if reason := find_subprotocol_error(subprotocol, local_hello.node, authenticated_id):
+        await _refuse(socket, reason)
     # The hello can take a round trip. aiohttp has no public way to postpone its silence timer.
     socket._cancel_heartbeat()
     await socket.send_bytes(pack_frames((encode_hello_frame(local_hello),)))
@@ -264,11 +261,17 @@ async def exchange_hellos(socket: Socket, local_hello: Hello, authenticated_id: 
         ) from None
     if message.type is not WSMsgType.BINARY:
         raise HelloRefused(_describe_close(message.type, socket))
-    reason = _check_hello_message(message.data, local_hello, authenticated_id)
-    if reason is not None:
-        refusal_message = pack_frames((encode_refusal_frame(reason),))
-        await _send_best_effort(socket.send_bytes(refusal_message))
-        raise HelloRefused(reason)
+    if reason := _check_hello_message(message.data, local_hello, authenticated_id):
+        await _refuse(socket, reason)
+
+
+def _get_subprotocol(socket: Socket) -> str | None:
+    return socket.ws_protocol if isinstance(socket, web.WebSocketResponse) else socket.protocol
+
+
+async def _refuse(socket: Socket, reason: str) -> NoReturn:
+    await _send_best_effort(socket.send_bytes(pack_frames((encode_refusal_frame(reason),))))
+    raise HelloRefused(reason)
 
 
 def _check_hello_message(

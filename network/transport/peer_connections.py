@@ -551,7 +551,7 @@ class PeerConnections:
             self._notify_peer_down(node)
         self._connections[node] = connection
         if self._sink is not None and self._is_validator(node):
-            self._sink.on_peer_up(node, connection.is_legacy)
+            self._sink.on_peer_up(node)
 
     def _notify_peer_down(self, node: NodeId) -> None:
         if self._sink is not None and self._is_validator(node):

@@ -1,7 +1,7 @@
 """Exchanges one message with a node over its peer port, outside the main connection.
 
 A node that its peers do not know yet, such as a spare, sends its message without a client
-certificate. Such a message must authenticate itself. Release 0.3.0 accepts no messages.
+certificate. Such a message must authenticate itself.
 """
 
 import logging

@@ -1,8 +1,4 @@
-"""Exchanges one report between two nodes, over a short connection of its own.
-
-A node counts an unknown frame on the main connection as misbehaviour. A separate path on the peer
-port costs a release without reports only a 404 response.
-"""
+"""Exchanges one report between two nodes, over a short connection of its own."""
 
 import asyncio
 from contextlib import suppress

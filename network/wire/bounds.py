@@ -221,8 +221,7 @@ A chunk ends with the first row that reaches this size.
 STATE_ROW_BYTES_MAX = 2 * 1024 * 1024
 """The maximum size of one state row.
 
-The largest is the `banks` record, with up to 4,096 entries of about 300 bytes. Release 0.3.0
-accepts half of this size.
+The largest is the `banks` record, with up to 4,096 entries of about 300 bytes.
 """
 
 STATE_ROWS_MAX = 16_384

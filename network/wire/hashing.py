@@ -56,16 +56,10 @@ try:
     from tallystick.network.wire._hashing import (  # type: ignore[assignment]  # noqa: F401  # they take the places above
         leaf_hashes,
         level_above,
+        payment_digests,
         transfer_digests,
     )
 except ImportError:
     pass
 else:
-    try:  # an extension compiled by an earlier release lacks this function
-        from tallystick.network.wire._hashing import (  # type: ignore[assignment]  # noqa: F401
-            payment_digests,
-        )
-    except ImportError:
-        pass
-    else:
-        COMPILED = True
+    COMPILED = True

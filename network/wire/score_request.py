@@ -32,7 +32,7 @@ class Question(Struct, frozen=True):
     required: tuple[int, ...] = ()
     """The indexes of the payments that the ledger holds or rejects without an assessment."""
     wait_ms: Annotated[int, Meta(ge=0, lt=2**32)] = 0
-    """How long the node waits for the response. Earlier releases do not state it."""
+    """How long the node waits for the response."""
     payee_credentials: dict[int, str] = {}
     """The unverified payee credential that came with a payment, by the payment's index."""
     batch: int = 0
@@ -71,6 +71,6 @@ class Exchange(Struct, frozen=True):
     poll_ms: Annotated[int, Meta(ge=0, le=POLL_MS_MAX)] = 0
     """How long the node may wait for a payment."""
     term: Annotated[int, Meta(ge=0, lt=2**53)] = 0
-    """When this instance became the active one, in Unix ms. Earlier releases do not state it."""
+    """When this instance became the active one, in Unix ms."""
     is_standby: bool = False
     """Whether the caller only tests its access, and must get no payments."""

@@ -49,7 +49,7 @@ def is_printable(text: str) -> bool:
 def has_recent_unicode(text: str) -> bool:
     """Return whether `text` has a character that is newer than Unicode 14.0.
 
-    Release 0.1.0 on Python 3.11 treats such characters as non-printable.
+    Python 3.11 treats such characters as unassigned.
     """
     boundaries = _parse_range_boundaries(AFTER_UNICODE_14)
     return any(bisect_right(boundaries, ord(char)) % 2 for char in text)

@@ -19,8 +19,8 @@ _Number = Annotated[int, Meta(ge=0, le=2**62)]
 Contact = Literal["reported", "maintenance", "no_report"]
 """The result of asking a connected node for its report.
 
-maintenance: it is downloading a snapshot or being repaired. no_report: its release has no reports,
-or its peer port cannot be reached from here.
+maintenance: it is downloading a snapshot or being repaired. no_report: its peer port cannot be
+reached from here.
 """
 
 

@@ -41,9 +41,6 @@ ROUTES: Final = RouteTable(
 async def get_root_keys(request: web.Request) -> schemas.RootKeysResponse:
     """Get a bank's settlement account, and the current keys and signing thresholds of its root
     account and credential signer. The response has no proof.
-
-    This never responds with 404, because wallets take that to mean an older node without this
-    route.
     """
     dependencies = request.app[DEPENDENCIES]
     reader = dependencies.node.reader

@@ -163,7 +163,7 @@ async def _handle_bulk_submission(request: web.Request, body: bytes) -> web.Resp
     """Handle a msgpack submission.
 
     If the request exceeds the per-request limit, accept as many transactions as the rate limit
-    allows. Older wallets send 500 at a time and resubmit the rest.
+    allows. The client resubmits the rest.
     """
     dependencies, principal = request.app[DEPENDENCIES], request[PRINCIPAL]
     _refuse_if_overloaded(dependencies)  # the node may have filled up while the body arrived

@@ -7,7 +7,7 @@ in that case it stands still until the clocks catch up.
 
 - A proposal that is ahead of our clock is delayed. A timestamp equal to the parent's is always
   accepted, so the network keeps running even if block time is ahead of every clock. Block time may
-  also advance at half speed, as it does under leaders of earlier releases, so its lead never grows.
+  also advance at half speed, so a slow clock delays a vote only briefly and the lead never grows.
 - A proposal that is more than `late_ms` behind our clock is refused, so no leader can hold time
   back for longer. The delay is measured when the proposal is first seen, so fetching transactions
   slowly never makes an honest leader late. The limit grows with each view since the last
@@ -62,8 +62,6 @@ class WallClockTracker:
     """How far the wall clock was ahead of block time at the last check. Negative if it was
     behind.
     """
-    _fell_behind_at: tuple[int, int] | None = None
-    """(block time, `now_ms`) at the point when final blocks got ahead of the wall clock."""
     _recent_skews_ms: tuple[int, int] = (0, 0)
     """Wall clock minus block timestamp for the last two blocks, measured when votes finalized
     them.
@@ -81,10 +79,6 @@ class WallClockTracker:
         afterwards.
         """
         self.final_ms = now_ms
-        if time_ms <= self.to_wall_ms(now_ms):
-            self._fell_behind_at = None
-        elif self._fell_behind_at is None:
-            self._fell_behind_at = time_ms, now_ms
         if voted:
             self._recent_skews_ms = self._recent_skews_ms[1], self.to_wall_ms(now_ms) - time_ms
 
@@ -100,11 +94,6 @@ class WallClockTracker:
             return 0
         clock_bound_ms = earliest_acceptance_ms(time_ms, parameters) - self.ahead_ms
         half_speed_bound_ms = self.final_ms + 2 * (time_ms - final_time_ms)
-        if self._fell_behind_at is not None:
-            # Other leaders hold block time still, but a leader of an earlier release has kept
-            # advancing it at half speed in the meantime.
-            block_time_ms, since_ms = self._fell_behind_at
-            half_speed_bound_ms = min(half_speed_bound_ms, since_ms + 2 * (time_ms - block_time_ms))
         return min(clock_bound_ms, half_speed_bound_ms)
 
     def estimate_block_time(self, now_ms: int, final_time_ms: int) -> int:

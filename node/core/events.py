@@ -52,8 +52,6 @@ BodyVerdict: TypeAlias = CheckedBody | InvalidBody
 
 class PeerUp(Struct, frozen=True):
     peer: NodeId
-    is_legacy: bool = False
-    """True if the peer has not agreed to `network.handshake.SUBPROTOCOL`."""
 
 
 class PeerDown(Struct, frozen=True):

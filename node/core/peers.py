@@ -15,8 +15,6 @@ class Peers:
 
     def __init__(self) -> None:
         self.up: set[NodeId] = set()
-        self.legacy: set[NodeId] = set()
-        """The connected peers that cannot decode complaints and probes."""
         self.members: list[NodeId] = []
         """Ids of the connected validators, ascending."""
         self.sources: list[NodeId] = []
@@ -25,15 +23,12 @@ class Peers:
         """
         self._member_ids: frozenset[NodeId] = frozenset()
 
-    def on_connected(self, peer: NodeId, is_legacy: bool = False) -> None:
+    def on_connected(self, peer: NodeId) -> None:
         self.up.add(peer)
-        if is_legacy:
-            self.legacy.add(peer)
         self._rebuild_peer_lists()
 
     def on_disconnected(self, peer: NodeId) -> None:
         self.up.discard(peer)
-        self.legacy.discard(peer)
         self._rebuild_peer_lists()
 
     def set_members(self, members: Iterable[NodeId]) -> None:

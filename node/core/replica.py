@@ -24,7 +24,6 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_data import get_block_content
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.speculative_state import Layer
-from tallystick.node.core.legacy_probes import unwrap_legacy_probe
 from tallystick.node.core.mempool.batch_forwarder import RESEND_MS
 from tallystick.node.core.mempool.intake import Intake
 from tallystick.node.core.mempool.pending_age import PendingAge
@@ -171,7 +170,7 @@ class Replica:
         self._report_delay(now_ms)
         for peer in self.peers.members:
             self.stall_times.on_peer_up(peer)
-            self._drive_engine(engine_api.PeerUp(peer, peer in self.peers.legacy), now_ms)
+            self._drive_engine(engine_api.PeerUp(peer), now_ms)
         self._drive_engine(engine_api.Tick(), now_ms)
 
     @property
@@ -213,8 +212,8 @@ class Replica:
             case events.ClockSet(ahead_ms):
                 self.clock.ahead_ms = ahead_ms
                 self._retry_validation(now_ms)
-            case events.PeerUp(peer, is_legacy):
-                self._on_peer_up(peer, is_legacy, now_ms)
+            case events.PeerUp(peer):
+                self._on_peer_up(peer, now_ms)
             case events.PeerDown(peer):
                 self.peers.on_disconnected(peer)
                 if peer in self.ledger.members:
@@ -298,12 +297,11 @@ class Replica:
         if (event := self._try_finalize_locally(now_ms)) is not None:
             self._drive_engine(event, now_ms)
 
-    def _on_peer_up(self, peer: NodeId, is_legacy: bool, now_ms: int) -> None:
-        self.peers.on_connected(peer, is_legacy)
-        self.round_trips.on_peer_connected(peer)
+    def _on_peer_up(self, peer: NodeId, now_ms: int) -> None:
+        self.peers.on_connected(peer)
         self.stall_times.on_peer_up(peer)
         if peer in self.ledger.members:
-            self._drive_engine(engine_api.PeerUp(peer, peer in self.peers.legacy), now_ms)
+            self._drive_engine(engine_api.PeerUp(peer), now_ms)
             pool = self.pool
             self.intake.members.resend_oldest(peer, pool.arrival_count, len(pool), self._step)
         self.checkpoints.on_peer_up(peer, self._step)
@@ -344,8 +342,6 @@ class Replica:
 
     def _on_body_frame(self, peer: NodeId, payload: bytes, now_ms: int) -> None:
         message = BODY_MESSAGE.decode(payload)
-        if peer in self.peers.legacy:
-            message = unwrap_legacy_probe(message)
         if isinstance(message, Probe):
             self.round_trips.on_probe(peer, message, self.ledger.members.quorum, now_ms, self._step)
             self._report_delay(now_ms)

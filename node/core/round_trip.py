@@ -4,10 +4,6 @@ the leader's behaviour.
 A probe and its reply each wait for their sender's disk, like a vote. Honest validators are a quorum
 by themselves, so malicious ones cannot lengthen the result by answering late. A leader can lengthen
 single results by keeping the others busy, so its term depends on the shortest one.
-
-A validator of release 0.4.0 votes without answering, so the replies may depend on a slow validator
-that blocks do not need. A legacy peer therefore counts as answering immediately until it is known
-to support probes.
 """
 
 from collections import deque
@@ -17,7 +13,6 @@ from typing import Final
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.effect_collector import Step
-from tallystick.node.core.legacy_probes import wrap_legacy_probe
 from tallystick.node.core.messages import BODY_MESSAGE, Probe
 from tallystick.node.core.peers import Peers
 
@@ -26,9 +21,6 @@ ROUND_TRIPS_PER_BLOCK: Final = 3
 
 ROUND_TRIP_MS_MAX: Final = 60_000
 """How long a probe waits for replies, and how long a result is used if no later probe succeeds."""
-
-HARMLESS_MS_MAX: Final = 333
-"""A round trip up to this long cannot raise the default timeout, so it counts whoever answered."""
 
 TIMEOUT_SAMPLE_COUNT: Final = 3
 """Timeouts follow the longest of this many round trips, because syncs vary widely in duration."""
@@ -40,33 +32,15 @@ REPLY_INTERVAL_MS_MIN: Final = 250
 """The minimum interval between replies to one peer. Each costs a sync."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Sample:
-    """The replies of a quorum to one probe."""
-
-    delays_ms: list[int]
-    """In ascending order."""
-    silent_peers: set[NodeId]
-    """The validators that were connected, and are still not known to support probes."""
-
-    @property
-    def round_trip_ms(self) -> int:
-        if self.delays_ms[-1] <= HARMLESS_MS_MAX:
-            return self.delays_ms[-1]
-        needed_count = len(self.delays_ms) - len(self.silent_peers)
-        return self.delays_ms[needed_count - 1] if needed_count > 0 else 0
-
-
 @dataclass(slots=True)
 class RoundTripMeter:
     """Sends and answers probes, and keeps the latest results."""
 
     peers: Peers = field(default_factory=Peers)
-    _supporting_peers: set[NodeId] = field(default_factory=set)
-    """The validators that have sent a probe or a reply since they connected."""
     _responders: dict[int, dict[NodeId, int]] = field(default_factory=dict)
     """The delay of each validator's reply to each open probe, by the time at which it was sent."""
-    _samples: deque[_Sample] = field(default_factory=lambda: deque(maxlen=TERM_SAMPLE_COUNT))
+    _samples: deque[int] = field(default_factory=lambda: deque(maxlen=TERM_SAMPLE_COUNT))
+    """The latest round trips to a quorum, in milliseconds."""
     _sampled_ms: int = 0
     _next_reply_ms: dict[NodeId, int] = field(default_factory=dict)
 
@@ -74,22 +48,14 @@ class RoundTripMeter:
     def block_time_ms(self) -> int:
         """How long an honest leader may need to make a payment final, or 0 if it is unknown."""
         samples = list(self._samples)[-TIMEOUT_SAMPLE_COUNT:]
-        return ROUND_TRIPS_PER_BLOCK * max((sample.round_trip_ms for sample in samples), default=0)
+        return ROUND_TRIPS_PER_BLOCK * max(samples, default=0)
 
     @property
     def shortest_ms(self) -> int:
         """The shortest recent round trip, or 0 if too few have been measured."""
         if len(self._samples) < TERM_SAMPLE_COUNT:
             return 0
-        return min(sample.round_trip_ms for sample in self._samples)
-
-    @property
-    def silent_peers(self) -> set[NodeId]:
-        """The connected validators that are not known to support probes."""
-        return self.peers.legacy.intersection(self.peers.members) - self._supporting_peers
-
-    def on_peer_connected(self, peer: NodeId) -> None:
-        self._supporting_peers.discard(peer)  # it may have been downgraded
+        return min(self._samples)
 
     def send_probe(self, now_ms: int, step: Step) -> None:
         """Send a probe to all validators, and forget what is too old."""
@@ -103,9 +69,6 @@ class RoundTripMeter:
 
     def on_probe(self, sender: NodeId, probe: Probe, quorum: int, now_ms: int, step: Step) -> None:
         """Count a reply, or answer a request."""
-        self._supporting_peers.add(sender)
-        for sample in self._samples:
-            sample.silent_peers.discard(sender)
         if probe.is_reply:
             self._record_reply(sender, probe.sent_ms, quorum, now_ms)
         elif now_ms >= self._next_reply_ms.get(sender, 0):
@@ -118,13 +81,12 @@ class RoundTripMeter:
             return
         delays_ms.setdefault(sender, min(now_ms - sent_ms, ROUND_TRIP_MS_MAX))
         if len(delays_ms) + 1 >= quorum:
-            self._samples.append(_Sample(sorted(delays_ms.values()), self.silent_peers))
+            self._samples.append(max(delays_ms.values()))
             self._sampled_ms = now_ms
             self._forget_probes(sent_ms)
 
     def _send(self, probe: Probe, peer: NodeId, step: Step) -> None:
-        message = wrap_legacy_probe(probe) if peer in self.peers.legacy else probe
-        step.send_after_sync(Channel.BODIES, BODY_MESSAGE.encode(message), peer)
+        step.send_after_sync(Channel.BODIES, BODY_MESSAGE.encode(probe), peer)
 
     def _forget_probes(self, until_ms: int) -> None:
         self._responders = {

@@ -130,7 +130,7 @@ class CatchUpClient:
 
     # Transport callbacks
 
-    def on_peer_up(self, peer: NodeId, is_legacy: bool = False) -> None:
+    def on_peer_up(self, peer: NodeId) -> None:
         if get_role(peer) is Role.MEMBER:
             self._connected_peers.add(peer)
             self._any_connected.set()

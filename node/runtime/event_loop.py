@@ -241,8 +241,8 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         await self._history_requests.stop()
         await self._writer.stop()
 
-    def on_peer_up(self, peer: NodeId, is_legacy: bool = False) -> None:
-        self._handle_event(PeerUp(peer, is_legacy))
+    def on_peer_up(self, peer: NodeId) -> None:
+        self._handle_event(PeerUp(peer))
 
     def on_peer_down(self, peer: NodeId) -> None:
         self._handle_event(PeerDown(peer))

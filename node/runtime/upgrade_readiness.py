@@ -33,7 +33,7 @@ from tallystick.node.core.ports import VoteSigner
 from tallystick.node.runtime.token_vote_signer import VoteKeyUnavailable
 
 FILE: Final = "ready.json"
-"""Name of the readiness file in the data folder. Older releases ignore it."""
+"""Name of the readiness file in the data folder."""
 
 
 class ReadinessStatement(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -44,7 +44,7 @@ class ReadinessStatement(msgspec.Struct, frozen=True, omit_defaults=True):
     """Hash of the protocol level's definition, in hex."""
     until_ms: int
     later: tuple["ReadinessStatement", ...] = ()
-    """The statements for higher levels. Releases that sign only for the next level ignore them."""
+    """The statements for higher levels."""
 
 
 class ReadinessSigner:

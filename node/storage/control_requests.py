@@ -50,8 +50,7 @@ def send_control_request(
             if time.monotonic() > deadline:
                 raise OperationalError(
                     f"the process that is using {folder} did not respond to the {action} request "
-                    f"within {timeout_s:g} s; check its log. A node of release 0.3 needs the "
-                    f"signal {'SIGHUP' if action == 'reload' else 'SIGUSR1'} instead"
+                    f"within {timeout_s:g} s; check its log"
                 )
             time.sleep(POLL_INTERVAL_S / 5)
     finally:

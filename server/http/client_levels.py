@@ -71,8 +71,7 @@ def build_clients_route(handler: Handler) -> Route:
 def read_client_protocol_level(headers: Mapping[str, str]) -> int | None:
     """Return the level that a request states, or None if it is missing or malformed.
 
-    Browsers state it as a parameter of `Accept`, because the CORS policy of earlier releases
-    does not allow the header.
+    Browsers state it as a parameter of `Accept`, which every CORS policy allows.
     """
     text = headers.get(LEVEL_HEADER)
     if text is None:

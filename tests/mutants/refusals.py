@@ -5,7 +5,7 @@ validator's clock.
 import pytest
 
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet.errors import Denied, NotTaken, WalletError
+from tallystick.wallet.errors import Denied, NotAccepted, WalletError
 from tallystick.wallet.submission.retry import SubmissionTracker
 from tests.mutants.interim import make_wallet_killer
 from tests.mutants.planted import MUTANTS, mutant
@@ -26,7 +26,7 @@ def a_refusal_as_late_ends_the_search(patch: pytest.MonkeyPatch) -> None:
     original = SubmissionTracker.record_refusal
 
     def trust_late_refusal(
-        self: SubmissionTracker, node: str, error: NotTaken | Denied
+        self: SubmissionTracker, node: str, error: NotAccepted | Denied
     ) -> WalletError | None:
         if error.reason is not RejectReason.PAST_DEADLINE:
             return original(self, node, error)

@@ -15,7 +15,7 @@ from tallystick.node.core.proposals import leader_monitor
 from tests.sim.checkers import require
 from tests.sim.checkers.waiting import compute_recovery_ms_max
 from tests.sim.customers import Customers
-from tests.sim.previous_release import run_previous_release
+from tests.sim.lone_leavers import patch_lone_leavers
 from tests.sim.strategists import Strategist
 from tests.sim.workload import Workload
 from tests.sim.world import World
@@ -72,7 +72,7 @@ class LatencyDriver:
         world.on_trace = self._on_trace
 
     def run(self) -> None:
-        with run_previous_release(self.world, self.plan.previous_release):
+        with patch_lone_leavers(self.plan.lone_leavers):
             self._run()
 
     def _run(self) -> None:
@@ -81,7 +81,7 @@ class LatencyDriver:
         world.waiting.recovery_ms_max = 0
         if plan.gap_ms:
             world.waiting.recovery_ms_max = WARM_UP_MS + plan.gap_ms + world.waiting.wait_ms_max
-        if plan.previous_release:
+        if plan.lone_leavers:
             world.waiting.wait_ms_max = compute_recovery_ms_max(world.plan)
         if delay_ms := plan.link_ms + plan.disk_ms:
             # A payment may just miss the blocks that end a pause.
@@ -160,7 +160,7 @@ class LatencyDriver:
         for host in world.hosts:
             host.disk_factor = max(1, plan.disk_ms // 2)  # a write normally takes 1 to 3 ms
         if plan.gap_ms:
-            node = world.rng.choice(plan.previous_release or world.nodes[1:])
+            node = world.rng.choice(plan.lone_leavers or world.nodes[1:])
             world.cut_links(world.net.isolation_links(node, world.nodes), False, plan.gap_ms)
 
     def _fund_banks(self):
@@ -226,7 +226,7 @@ class LatencyDriver:
         if self.plan.gap_ms:
             is_voting = all(host.core.status().is_view_active for host in self.world.hosts)
             require(is_voting, "I14", "a validator still waits in a later view")
-        if self.plan.is_overloaded or self.plan.previous_release:
+        if self.plan.is_overloaded or self.plan.lone_leavers:
             return
         if not hostile and not self.plan.execution_ms:
             require(

@@ -51,7 +51,6 @@ class Strategy:
     """Whether the banks take turns to fill each block, whatever `serve_percent` says."""
     complains_to: str = "nobody"
     """Who receives its complaints about honest leaders. It never complains about its allies."""
-    poses_as_legacy: bool = False
     starves_successor: bool = False
     """Whether the starved validators are those that lead next."""
     chain_length: int = 0
@@ -84,7 +83,6 @@ CHOICES = {
 TERM_CHOICES = CHOICES | {
     "hold_ms": (0, 300, 550, 900, 1_500, 9_000),
     "complains_to": ("nobody", "leader", "one follower", "all", "all"),
-    "poses_as_legacy": (False, False, True),
     "starves_successor": (False, True),
     "chain_length": (0, 0, 0, 2, 12),
     "customer_flood": ("nothing", "nothing", "payments", "declared work", "undeclared work"),
@@ -116,8 +114,8 @@ class LatencyPlan:
     """The same for verifying its signatures."""
     is_overloaded: bool = False
     """Whether the load exceeds half of the capacity, so that payments may wait for two minutes."""
-    previous_release: tuple[int, ...] = ()
-    """The validators that behave like release 0.5.0."""
+    lone_leavers: tuple[int, ...] = ()
+    """The validators that leave a view without waiting for a quorum of complaints."""
     has_customers: bool = False
     """Whether bank 1 has customers with screened payments and holds, and work limits the blocks."""
 

@@ -18,7 +18,7 @@ from tallystick.consensus.pbft.messages import (
 )
 from tallystick.network.wire.frames import Channel, pack
 from tallystick.network.wire.vote_signing import build_view_change_message
-from tallystick.node.core.events import PeerFrame, PeerUp
+from tallystick.node.core.events import PeerFrame
 from tallystick.node.core.mempool.block_selection import fill_block
 from tallystick.node.core.mempool.pool import UNKNOWN_BANK
 from tallystick.node.core.messages import BODY_MESSAGE, Forward
@@ -43,8 +43,6 @@ class Strategist:
         self.first_seen_ms, self.held_proposals = {}, {}
         state = core._engine._state
         state.setup = replace(state.setup, pipeline=max(2, strategy.chain_length))
-        for host in world.honest_hosts if strategy.poses_as_legacy else ():
-            world.schedule_event(host, 0, PeerUp(node, is_legacy=True))
         core.block_builder = replace(core.block_builder, pool=self)
         core._engine._state.batcher = world.hostile[node] = self
         self._flood(world.chain.height)

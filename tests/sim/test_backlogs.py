@@ -74,16 +74,6 @@ def test_saturated_machines_change_leaders_and_keep_settling(execution_ms):
     assert report.pause_ms_max < 10 * execution_ms
 
 
-@pytest.mark.parametrize("previous_release", [(1,), (1, 2), (1, 2, 3)], ids=len)
-def test_stalling_leader_is_replaced_with_followers_of_the_previous_release(previous_release):
-    latency = LatencyPlan(
-        500, 1, replace(USURPER, flood_to="nobody"), previous_release=previous_release
-    )
-    report = run_plan(latency, malicious=(0,), delay_ms=20)
-    assert report.views
-    assert report.wait_ms_max < (2_000 if len(previous_release) == 1 else 8_000)
-
-
 @pytest.mark.parametrize("offset", mark_long_after(range(10), 1))
 @pytest.mark.parametrize("first_seed", [BACKLOGS_FROM, TERMS_FROM + 6])
 def test_bounds_hold_with_drawn_backlogs(first_seed, offset):

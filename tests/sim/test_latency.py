@@ -100,13 +100,13 @@ def test_gap_in_one_validators_links_changes_no_leader():
     assert run_plan(LatencyPlan(500, gap_ms=3_000), delay_ms=2).views == 0
 
 
-def run_gap_under_previous_release():
-    latency = LatencyPlan(1_000, gap_ms=3_000, previous_release=(3,))
+def run_gap_with_lone_leaver():
+    latency = LatencyPlan(1_000, gap_ms=3_000, lone_leavers=(3,))
     return run_plan(latency, delay_ms=2, load_ms=20_000)
 
 
 def test_validator_that_left_alone_is_brought_back_with_one_change():
-    assert run_gap_under_previous_release().views == 1
+    assert run_gap_with_lone_leaver().views == 1
 
 
 def test_followers_bring_a_validator_back_if_the_leader_ignores_it(monkeypatch):
@@ -116,7 +116,7 @@ def test_followers_bring_a_validator_back_if_the_leader_ignores_it(monkeypatch):
         "record_report",
         lambda timer, sender, leads, now: not leads and record_report(timer, sender, leads, now),
     )
-    assert run_gap_under_previous_release().views == 1
+    assert run_gap_with_lone_leaver().views == 1
 
 
 def test_false_claims_to_have_left_change_the_leader_once_a_minute():

@@ -18,7 +18,7 @@ from msgspec import Struct
 from tallystick.network.proofs import quorum_certificates, receipts, state_proof
 from tallystick.network.proofs.cosignatures import Cosignature
 from tallystick.network.proofs.expiry_windows import ClosedWindow, WindowsMark
-from tallystick.network.proofs.non_inclusion import Absence, AbsenceProof, Neighbour
+from tallystick.network.proofs.non_inclusion import AbsenceProof, Neighbour, NonInclusionProof
 from tallystick.network.proofs.state_proof import StateProof
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire import blocks, genesis, membership, transactions
@@ -127,7 +127,7 @@ def collect_structs() -> dict[str, type[Struct]]:
         for value in vars(module).values():
             add_struct(value)
     for type_ in (
-        Absence,
+        NonInclusionProof,
         AbsenceProof,
         Cosignature,
         Neighbour,

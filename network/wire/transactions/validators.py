@@ -7,10 +7,9 @@ from msgspec import Meta, Struct
 from tallystick.network.wire import bounds
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.membership import CheckpointKey, MemberEntry, SpareEntry
-from tallystick.network.wire.text_checks import has_recent_unicode, is_valid_name
+from tallystick.network.wire.text_checks import is_valid_name
 from tallystick.network.wire.transactions.envelope import (
     Bytes32,
-    Envelope,
     MemberId,
     PublicEnvelope,
     SignatureBytes,
@@ -123,24 +122,6 @@ class RaiseLevel(PublicEnvelope, frozen=True, tag=7):
         if not is_ascending(statement.member for statement in self.ready):
             return "readiness statements must be sorted by validator id, with no duplicates"
         return None
-
-
-def find_recent_unicode_error(transaction: Envelope) -> str | None:
-    """Return an error message if a joining validator's name needs Unicode newer than 14.0, else
-    None.
-
-    Validators on release 0.1.0 with Python 3.11 halt at a block with such a name. Nodes apply this
-    check only to client submissions; blocks are validated with `find_field_error` alone.
-    """
-    if type(transaction) is not ChangeMembers:
-        return None
-    for entry in transaction.joining:
-        if has_recent_unicode(entry.name):
-            return (
-                f"the name of validator {entry.id} contains characters that are newer than Unicode "
-                "14.0"
-            )
-    return None
 
 
 def _find_checkpoint_keys_error(

@@ -87,8 +87,7 @@ def build_block_record(
 ) -> BlockRecord:
     """Build the database record of an executed block.
 
-    A block without separately stored AML findings uses the format that earlier releases can also
-    read.
+    A block without separately stored AML findings uses the shorter first format.
     """
     if any(findings):
         return BlockRecord2(header, result, certificate, bodies, tuple(outcomes), tuple(findings))

@@ -9,9 +9,7 @@ transaction, once the attestation is final or the payment arrives as an ordinary
 from collections.abc import Sequence
 from typing import Final, TypeAlias
 
-from tallystick.contracts.protocol_levels import LEVEL_KEY, decode_level
 from tallystick.network.wire.ids import BodyId
-from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.messages import ATTACHED_PER_FRAME_MAX, BODY_MESSAGE, AttachedPayments
 
 AttachedPayment: TypeAlias = tuple[BodyId, bytes]
@@ -19,11 +17,6 @@ AttachedPayment: TypeAlias = tuple[BodyId, bytes]
 
 _ROW_MARKER: Final = b""
 """The first item of a batch row that has attached payments. No transaction is empty."""
-
-
-def allows_attached_payments(ledger: Ledger) -> bool:
-    """Return whether the ledger is at level 8 or later, which no release before 0.4.0 can lead."""
-    return decode_level(ledger.state.record(LEVEL_KEY)).guards_pending
 
 
 def encode_attached_messages(payments: Sequence[AttachedPayment]) -> list[bytes]:

@@ -16,15 +16,11 @@ from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.ids import BodyId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import body_ids
-from tallystick.network.wire.transactions.validators import find_recent_unicode_error
 from tallystick.node.core.block_time import WallClockTracker
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import BodyVerdict, CheckedBody, InvalidBody, Submit
-from tallystick.node.core.mempool.attached_payments import (
-    allows_attached_payments,
-    encode_attached_messages,
-)
+from tallystick.node.core.mempool.attached_payments import encode_attached_messages
 from tallystick.node.core.mempool.availability_acks import build_accepted_response
 from tallystick.node.core.mempool.bank_quota import BANK_FULL_MESSAGE, BankAllowance
 from tallystick.node.core.mempool.copy_limit import find_surplus_copies
@@ -168,16 +164,13 @@ class ClientIntake:
         submissions = batches.submissions
         new_transactions: dict[BodyId, PendingTransaction] = {}
         attached: dict[BodyId, BodyId] = {}
-        may_attach = bool(origin.attestations) and allows_attached_payments(batches.ledger)
         allowances: dict[int, BankAllowance] = {}
         results = self._evaluate_transactions(origin, check_results, now_ms)
         for (token, index), evaluation in zip(origin.positions, results, strict=True):
             result = evaluation
             body_id = result.body_id if isinstance(result, Answer) else result.body.body_id
             attestation = origin.attestations.get((token, index)) if origin.attestations else None
-            if attestation and not (
-                may_attach and (attestation in new_transactions or attestation in pool)
-            ):
+            if attestation and not (attestation in new_transactions or attestation in pool):
                 result = Answer("refused", body_id, RejectReason.NOT_READY)
             if isinstance(result, Answer):
                 submissions.update_status(token, index, result)
@@ -249,8 +242,6 @@ class ClientIntake:
         known_answer = find_existing_outcome(ledger, body)
         if known_answer is not None:
             return known_answer
-        if (name_error := find_recent_unicode_error(body.transaction)) is not None:
-            return Answer("refused", body_id, RejectReason.BAD_FIELD, name_error)
         if body_id not in self.batches.pool and self.is_awaited(body_id):
             # Its deadline was valid when the block was built, and a block is validated against its
             # own timestamp. Only the transaction's bytes are missing.

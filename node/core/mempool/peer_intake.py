@@ -28,7 +28,6 @@ from tallystick.node.core.events import BodyVerdict, CheckedBody
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.mempool.attached_payments import (
     AttachedPayment,
-    allows_attached_payments,
     encode_attached_messages,
 )
 from tallystick.node.core.mempool.batch_forwarder import FLUSH_BODIES
@@ -310,9 +309,6 @@ class PeerIntake:
         now_ms: int,
         step: Step,
     ) -> None:
-        # At an earlier level, this node could be made to serve them to a release that bans it.
-        if not allows_attached_payments(self.batches.ledger):
-            return
         size = sum(len(raw) for _, raw in payments)
         has_room = len(payments) <= self._remaining_capacity(sender)
         if not (has_room and self._attached.take(sender, size, now_ms)):

@@ -28,7 +28,7 @@ FILE_BYTES_MAX: Final = 4 * REPORT_BYTES_MAX
 
 _VERSION: Final = 1
 _STAGED_KEY_SIGNATURE: Final = "staged_key_signature"
-"""An optional member of a report file, which release 0.3.0 ignores."""
+"""A member of a report file that only a validator in a key rotation writes."""
 
 
 def write_report(path: Path, report: SignedReport, staged_key_signature: bytes | None) -> None:

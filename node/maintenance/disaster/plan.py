@@ -332,8 +332,7 @@ def _describe_retired_keys(
     return [
         f"The report of {member.name} does not count for epoch {members.epoch}, because it is "
         "signed with a retired vote key. If that validator stopped during a key rotation, it must "
-        "freeze again with release 0.4.0 or later and its .next key files. Otherwise the key may "
-        "be stolen."
+        "freeze again with its .next key files. Otherwise the key may be stolen."
         for member in members.members
         if member.id in uncounted
     ]

@@ -19,7 +19,7 @@ from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Rejected, Settled
-from tallystick.wallet.errors import NotTaken
+from tallystick.wallet.errors import NotAccepted
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.commands import run_verify_command
 from tests.e2e.wallets import open_wallet
@@ -68,7 +68,7 @@ async def test_bank_replaces_customer_key(network: LocalNetwork) -> None:
     # A lagging node would accept the old key, and the wallet would then wait for the deadline.
     await asyncio.to_thread(network.wait_for_same_state, network.members)
     async with Wallet(network.folder, old_key, account, token=token) as thief:
-        with pytest.raises(NotTaken) as exc_info:
+        with pytest.raises(NotAccepted) as exc_info:
             await thief.pay(payee, "5.00", "USD")
         assert exc_info.value.reason is RejectReason.WRONG_KEYS
     async with Wallet(network.folder, new_key, account, token=token) as customer:

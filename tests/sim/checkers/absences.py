@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from tallystick.contracts import id_reuse_cutoff_ms
 from tallystick.network.proofs.expiry_windows import WINDOWS_KEY, WINDOWS_MARK, window_start
-from tallystick.network.proofs.non_inclusion import Absence, verify_absence
+from tallystick.network.proofs.non_inclusion import NonInclusionProof, verify_absence
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
@@ -78,7 +78,7 @@ def _check_absence(
         )
         return False
     require(not was_ordered, "I8", f"{node_name} proves the absence of a payment that was ordered")
-    absence = Absence(1, encode(replace(transaction, witnesses=())), digest, proof)
+    absence = NonInclusionProof(1, encode(replace(transaction, witnesses=())), digest, proof)
     verification = verify_absence(absence, genesis)
     require(
         verification.ok, "I11", f"an absence by {node_name} does not verify: {verification.failed}"

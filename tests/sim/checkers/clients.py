@@ -16,7 +16,6 @@ from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import CheckedBody, InvalidBody
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.legacy_probes import unwrap_legacy_probe
 from tallystick.node.core.messages import BODY_MESSAGE, Forward, Held
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.sim.checkers import Violation, require
@@ -133,7 +132,7 @@ class AcknowledgementChecker:
         if isinstance(message, Forward):
             ids = tuple([body_id(raw) for raw in message.bodies])
             self.batches[batch_digest(ids)] = ids
-        elif isinstance(unwrap_legacy_probe(message), Held) and is_honest:
+        elif isinstance(message, Held) and is_honest:
             batch_ids = self.batches.get(message.batch)
             if batch_ids is None:
                 raise Violation("I3", f"member {node} holds a batch that nobody forwarded")

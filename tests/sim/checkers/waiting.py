@@ -23,7 +23,8 @@ def compute_wait_ms_max(plan: Plan) -> int:
 
 
 def compute_recovery_ms_max(plan: Plan) -> int:
-    """Return the bound while validators still recover from faults, or run the previous release.
+    """Return the bound while validators still recover from faults.
+
     It doubles if two malicious validators lead in a row.
     """
     in_a_row = any((node + 1) % plan.members in plan.hostile for node in plan.hostile)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tallystick.consensus.engine_api import PeerDown, PeerUp, TransactionDelayed, UpgradeOverdue
+from tallystick.consensus.engine_api import PeerDown, TransactionDelayed, UpgradeOverdue
 from tallystick.consensus.pbft.leader_term import DOUBLINGS_MAX, LeaderTerm
 from tallystick.consensus.pbft.messages import Complaint, NewView, Proposal, ViewChange
 from tallystick.consensus.pbft.normal_case import sign_proposal
@@ -132,21 +132,6 @@ def test_disconnected_validator_is_skipped_without_a_timeout():
     make_complain(cluster, 2, 3)
     cluster.deliver()
     assert list_views(cluster, (0, 2, 3)) == [2] * 3
-
-
-def test_legacy_peers_get_no_complaint_and_count_only_after_enough_others():
-    cluster = PbftCluster()
-    for node in (1, 2):
-        for peer in (0, 3):
-            cluster.handle_event(node, PeerUp(peer, is_legacy=True))
-    cluster.deliver()
-    make_complain(cluster, 1)
-    assert [to for _, to, _ in cluster.wire] == [2]
-    cluster.deliver()
-    assert list_views(cluster) == [0] * 4
-    make_complain(cluster, 2)
-    cluster.deliver(lambda sender, _, message: sender in (1, 2) or type(message) is not Complaint)
-    assert list_views(cluster) == [1] * 4
 
 
 def test_restart_in_a_view_that_one_validator_never_requested_does_not_deadlock():

@@ -30,7 +30,7 @@ from tallystick.network.proofs.json_format import (
 )
 from tallystick.network.proofs.non_inclusion import (
     ABSENCE,
-    Absence,
+    NonInclusionProof,
     check_non_inclusion_proof,
     lowest_authorized_entry,
     verify_absence,
@@ -249,6 +249,6 @@ def test_entry_layout_matches_format() -> None:
 
 
 def test_examples_use_example_genesis() -> None:
-    assert isinstance(VALID_PROOFS["between"], Absence)
+    assert isinstance(VALID_PROOFS["between"], NonInclusionProof)
     assert isinstance(make_closed_window_state(NETWORK, []), ClosedWindowState)
     assert GENESIS.encode(NETWORK.genesis) == GENESIS.encode(example_genesis())

@@ -66,7 +66,7 @@ def test_c_merkle_parent_hashes_match_python_implementation(hashes: int, first: 
 @requires_extension
 @given(st.lists(TRANSACTIONS, max_size=20))
 def test_transfer_digests_match_generic_digest(many: list[Transaction]) -> None:
-    digests = DIGESTER.of_transfers([encode(transaction) for transaction in many])
+    digests = DIGESTER.digest_transfers([encode(transaction) for transaction in many])
     expected = [
         DIGESTER.digest(transaction) if type(transaction) in PAYMENT_TYPES else None
         for transaction in many
@@ -153,7 +153,7 @@ def _assert_digest_consistent(raw: bytes) -> None:
     """Assert that bytes with a digest are canonical, and that the digest matches the fields that
     Python decodes.
     """
-    (digest,) = DIGESTER.of_transfers([raw])
+    (digest,) = DIGESTER.digest_transfers([raw])
     try:
         transaction = decode(raw)
     except Refused:

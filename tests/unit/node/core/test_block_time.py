@@ -66,21 +66,6 @@ def test_leader_cannot_advance_time_faster_than_half_speed() -> None:
     assert time_ms - 100_000 <= (now_ms - 100_000) // 2
 
 
-def test_block_time_advanced_at_half_speed_by_older_leader_is_accepted() -> None:
-    """The clocks ran ahead and were then corrected. Leaders on release 0.1.0 advance block time at
-    half speed after that, while current leaders wait.
-    """
-    clock, corrected_ms = WallClockTracker(ahead_ms=-120_000), 100_000
-    for elapsed_ms in range(0, 60_000, 1_000):
-        clock.on_block_final(corrected_ms, corrected_ms + elapsed_ms, voted=True)
-    now_ms = corrected_ms + 60_000
-    half_speed_ms = corrected_ms + 30_000
-    assert clock.earliest_vote_ms(half_speed_ms, corrected_ms, corrected_ms, PARAMETERS) <= now_ms
-    assert (
-        clock.earliest_vote_ms(half_speed_ms + 100, corrected_ms, corrected_ms, PARAMETERS) > now_ms
-    )
-
-
 def test_fast_clock_advances_block_time_only_by_elapsed_time() -> None:
     clock = WallClockTracker(ahead_ms=600_000, final_ms=100_000)
     assert clock.estimate_block_time(103_000, 100_000) == 103_000

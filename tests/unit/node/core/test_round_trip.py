@@ -1,8 +1,7 @@
 """Tests the measurement of the time that a quorum needs to answer."""
 
 from tallystick.node.core.effect_collector import Step
-from tallystick.node.core.legacy_probes import unwrap_legacy_probe
-from tallystick.node.core.messages import BODY_MESSAGE, Held, Probe
+from tallystick.node.core.messages import BODY_MESSAGE, Probe
 from tallystick.node.core.round_trip import (
     ROUND_TRIP_MS_MAX,
     ROUND_TRIPS_PER_BLOCK,
@@ -26,30 +25,6 @@ def test_one_validator_can_neither_lengthen_the_result_nor_decide_it():
     assert measure(RoundTripMeter(), 0, [(1, 10), (2, 20), (3, 9_000)]) == 20
     assert measure(RoundTripMeter(), 0, [(3, 1), (3, 2), (1, 500)]) == 500
     assert measure(RoundTripMeter(), 0, [(3, 9_000), (3, 9_001)]) == 0
-
-
-def connect_meter(*peers):
-    meter = RoundTripMeter()
-    meter.peers.set_members(range(4))
-    for peer in peers:
-        meter.peers.on_connected(peer, is_legacy=True)
-    return meter
-
-
-def test_one_validator_cannot_lengthen_the_result_while_another_ignores_probes():
-    assert measure(connect_meter(1, 2, 3), 0, [(1, 10), (3, 50_000)]) == 10
-
-
-def test_slow_validator_counts_if_the_quorum_needs_it():
-    assert measure(connect_meter(1, 3), 0, [(1, 10), (3, 900)]) == 900
-    assert measure(connect_meter(1, 2, 3), 0, [(1, 10), (3, 900), (2, 950)]) == 900
-
-
-def test_validator_that_reconnects_may_have_been_downgraded():
-    meter = connect_meter(1, 2, 3)
-    measure(meter, 0, [(1, 10), (2, 10), (3, 10)])
-    meter.on_peer_connected(2)
-    assert measure(meter, 1_000, [(1, 10), (3, 50_000)]) == 10
 
 
 def test_long_result_ends_after_quick_ones_or_with_age():
@@ -78,11 +53,11 @@ def test_terms_grow_only_while_every_recent_round_trip_is_long():
     assert results == [0] * (TERM_SAMPLE_COUNT - 1) + [800, 5, 5]
 
 
-def test_only_a_legacy_peer_is_probed_in_the_form_of_its_release():
-    meter, step = connect_meter(1), Step()
-    meter.peers.on_connected(2)
+def test_every_connected_validator_is_probed():
+    meter, step = RoundTripMeter(), Step()
+    meter.peers.set_members(range(4))
+    for peer in (1, 2, 1_000):
+        meter.peers.on_connected(peer)
     meter.send_probe(7, step)
-    legacy, current = [BODY_MESSAGE.decode(sent.frame[1:]) for sent in step.after]
-    assert legacy == Held(b"tallystick/round-trip/1?" + (7).to_bytes(8, "big"), bytes(64))
-    assert current == unwrap_legacy_probe(legacy) == Probe(7, is_reply=False)
-    assert isinstance(unwrap_legacy_probe(Held(bytes(32), bytes(64))), Held)
+    sent = [(each.to, BODY_MESSAGE.decode(each.frame[1:])) for each in step.after]
+    assert sent == [(1, Probe(7, is_reply=False)), (2, Probe(7, is_reply=False))]

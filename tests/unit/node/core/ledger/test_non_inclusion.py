@@ -16,7 +16,7 @@ from tallystick.network.proofs.expiry_windows import (
     window_key,
     window_start,
 )
-from tallystick.network.proofs.non_inclusion import Absence, verify_absence
+from tallystick.network.proofs.non_inclusion import NonInclusionProof, verify_absence
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -58,14 +58,16 @@ def window_start_ms(transaction: Transfer) -> int:
     return window_start(transaction.valid_until_ms, WINDOW_MS)
 
 
-def prove_absence(replicas: ReplicaNetwork, unordered: Transfer, node: int = 0) -> Absence:
+def prove_absence(
+    replicas: ReplicaNetwork, unordered: Transfer, node: int = 0
+) -> NonInclusionProof:
     """Fetch the non-inclusion proof for `unordered` from `node` and verify it."""
     digest = verifier.Verifier(replicas.genesis).digest(unordered)
     reader = replicas.get_replica(node).reader
     proof = reader.prepare_absence_proof(
         unordered.account, unordered.id, digest, unordered.valid_until_ms
     )()
-    absence = Absence(1, encode(unordered), digest, proof)
+    absence = NonInclusionProof(1, encode(unordered), digest, proof)
     verification = verify_absence(absence, replicas.genesis)
     assert verification.ok, verification.failed
     return absence

@@ -111,17 +111,6 @@ def is_attached(frame):
     return (frame[0], frame[2]) == (Channel.BODIES, AttachedPayments.__struct_config__.tag)
 
 
-def test_nothing_is_attached_at_a_level_that_an_earlier_release_can_lead():
-    network = PairNetwork(level=7)
-    attestation, payment = network.make_pair()
-    token = network.submit_pairs(1, (attestation, payment))
-    network.deliver_bodies(1, 0, AttachedPayments(((body_id(attestation), payment),)))
-    network.advance_time(3_000)
-    assert [answer.state for answer in network.replies[token]] == ["final", "refused"]
-    assert not any(is_attached(frame) for _, _, frame in network.sent)
-    network.assert_nothing_pending()
-
-
 def test_payment_is_refused_with_its_attestation(network):
     token = network.submit_pairs(1, network.make_pair(valid_for_ms=-60_000))
     assert [answer.state for answer in network.replies[token]] == ["refused", "refused"]

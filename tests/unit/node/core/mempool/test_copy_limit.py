@@ -6,7 +6,6 @@ from msgspec.structs import replace
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import body_id, decode, encode
-from tallystick.node.core.mempool import peer_intake
 from tallystick.node.core.mempool.copy_limit import COPIES_MAX
 from tallystick.node.core.messages import AttachedPayments, Forward, Held
 from tests.sim.crypto import derive_spend_key
@@ -67,10 +66,7 @@ def test_forwarded_surplus_is_neither_stored_nor_acknowledged(network):
 
 @pytest.mark.parametrize("source", ["client", "peer"])
 @pytest.mark.parametrize("defect", ["wrong key", "attached"])
-def test_copies_that_may_not_settle_never_displace_the_payment(
-    network, monkeypatch, defect, source
-):
-    monkeypatch.setattr(peer_intake, "allows_attached_payments", lambda _: True)
+def test_copies_that_may_not_settle_never_displace_the_payment(network, defect, source):
     pool, draft = isolate_follower(network), network.transfer()
     if defect == "attached":
         junk = AttachedPayments(tuple((bytes(32), raw) for raw in sign_copies(network, draft, 9)))
