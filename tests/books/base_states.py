@@ -35,15 +35,15 @@ Rows = list[tuple[bytes, bytes, bytes]]
 @cache
 def record_scenario() -> tuple[QueueScenario, dict[int, Rows]]:
     """Return the mixed scenario, and the state's rows after each of its blocks."""
-    states, seal = {}, FakeLedger.seal
+    states, seal = {}, FakeLedger._seal_at
 
-    def seal_and_record(network: FakeLedger, *transactions: bytes):
-        outcomes = seal(network, *transactions)
+    def seal_and_record(network: FakeLedger, time_ms: int, transactions: tuple[bytes, ...]):
+        outcomes = seal(network, time_ms, transactions)
         rows = (row for table in STATE_TABLES for row in network.ledger.store.scan(table))
         states[network.ledger.height] = list(convert_state_rows(rows))
         return outcomes
 
-    with patch.object(FakeLedger, "seal", seal_and_record):
+    with patch.object(FakeLedger, "_seal_at", seal_and_record):
         return shared_mixed_scenario.__wrapped__(), states
 
 

@@ -1,5 +1,5 @@
-"""A test network at protocol level 3 with five held payments: one released, one denied, one
-cancelled, one expired and one still held.
+"""A test network with five held payments: one released, one denied, one cancelled, one
+expired and one still held.
 """
 
 from collections.abc import Callable

@@ -8,8 +8,6 @@ from functools import cache
 from random import Random
 from zoneinfo import ZoneInfo
 
-from msgspec.structs import replace
-
 from tallystick.network.proofs.receipts import Outcome, Status
 from tallystick.network.wire.transactions import Ruling
 from tests.books.held_payment_scenario import people_decide
@@ -17,10 +15,8 @@ from tests.books.ledgers import (
     ALDER,
     BIRCH,
     CAP_MINOR,
-    CENTRAL,
     AccountHolder,
     FakeLedger,
-    make_test_genesis,
 )
 
 
@@ -68,7 +64,7 @@ def build_statement_scenario(seed: int = 11, blocks: int = 24) -> StatementScena
     """Return a network with two weeks of payments that are settled, rejected, held, released,
     denied, cancelled or expired.
     """
-    rng, network = Random(seed), FakeLedger(replace(make_test_genesis(), governor=CENTRAL))
+    rng, network = Random(seed), FakeLedger()
     customers = [network.open(bank) for bank in (ALDER, ALDER, ALDER, BIRCH)]
     scenario = StatementScenario(network, customers[0], customers)
     scenario.seal(

@@ -28,6 +28,7 @@ from prometheus_client import CollectorRegistry
 
 from tallystick.consensus.stall_status import Phase, WaitStatus
 from tallystick.contracts.deadlines import find_deadline_error
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.contracts.state import Account
 from tallystick.network.proofs.checkpoints import Checkpoint, CheckpointDocument, Statement
 from tallystick.network.proofs.epoch_steps import EpochPage
@@ -168,7 +169,7 @@ class FakeLedger:
     """One certified block of settled transfers, and one account for each of three participants."""
 
     def __init__(self, raws: Sequence[bytes]) -> None:
-        self.height, self.time_ms, self.level = 1, NOW_MS, 1
+        self.height, self.time_ms, self.level = 1, NOW_MS, NEWEST
         self.link, self.state_root = b"\x0c" * 32, b"\x0d" * 32
         self.raws = list(raws)
         self.evidence_files: list[EvidenceFile] = []

@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 import pytest
-from msgspec import structs
 
 from tallystick.network.proofs.json_format import receipt_from_document
 from tallystick.network.proofs.verifier import verify_receipt
@@ -19,10 +18,8 @@ from tests.books.ledgers import (
     ALDER,
     BIRCH,
     CAP_MINOR,
-    CENTRAL,
     AccountHolder,
     FakeLedger,
-    make_test_genesis,
 )
 
 
@@ -50,10 +47,11 @@ class VisibilityScenario:
 
 @pytest.fixture(scope="module")
 def scenario(tmp_path_factory: pytest.TempPathFactory) -> Iterator[VisibilityScenario]:
-    network = FakeLedger(structs.replace(make_test_genesis(), governor=CENTRAL))
+    network = FakeLedger(level=1)
     alice, bob = network.open(ALDER), network.open(BIRCH)
     network.seal(network.make_issue(alice, 100_000_00))
     outcomes = network.seal(network.make_transfer(alice, bob, 1_00))
+    network.upgrade_to()
     people_decide(network)
     outcomes += network.seal(
         network.make_transfer(alice, bob, 2_00),

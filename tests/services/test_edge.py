@@ -28,7 +28,7 @@ from servers.server_folder import ServerDirectory
 from tallystick.testing import free_base_port
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome, Settled
-from tallystick.wallet.errors import NotTaken
+from tallystick.wallet.errors import NotAccepted
 from tallystick.wallet.keys.signers import LocalSigner
 
 pytestmark = [pytest.mark.allow_lag, pytest.mark.real_timeouts]
@@ -165,7 +165,7 @@ async def test_refusal_through_balancer_is_confirmed_by_two_validators(
         external_banks.open_wallet("bank-a", LocalSigner.generate()) as thief,
     ):
         thief.own_account = owner.account
-        with pytest.raises(NotTaken) as caught:
+        with pytest.raises(NotAccepted) as caught:
             await thief.pay(owner.account, "1.00", "USD", timeout_s=20.0)
         assert caught.value.reason is not None
 

@@ -164,11 +164,11 @@ def cache(installation: Installation, _: RunningNetwork) -> None:
 
 
 def pkcs11(installation: Installation, _: RunningNetwork) -> None:
-    installation.run("network", "init", "net", "--members", 1)
+    installation.run("network", "init", "net", "--members", 1, "--base-port", free_base_port(5))
     (config,) = (installation.folder / "net" / "nodes").glob("*/node.toml")
     key = "pkcs11:token=bank;object=storage?module-path=/no/driver.so&pin-source=env:PIN"
     config.write_text(re.sub(r'(?m)^key = "file:.*', f'key = "{key}"', config.read_text()))
-    output = installation.run("node", "seal", "--config", config, exit_code=1, PIN="1234")
+    output = installation.run("node", "encrypt", "--config", config, exit_code=1, PIN="1234")
     assert "cannot use the key 'storage' of the token 'bank'" in output
 
 

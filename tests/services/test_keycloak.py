@@ -62,9 +62,7 @@ class KeycloakNetwork:
 def keycloak_network(
     make_server_dir: Callable[[str], ServerDirectory], tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[KeycloakNetwork]:
-    network = LocalNetwork.init(
-        tmp_path_factory.mktemp("town") / "network", options=["--latest-level"]
-    )
+    network = LocalNetwork.init(tmp_path_factory.mktemp("town") / "network")
     server = keycloak.start_server(make_server_dir("keycloak"), free_base_port(1))
     bank = add_network(server, network.folder, [BANK])[BANK]
     names = [*network.members[:3], BOOKS]

@@ -45,7 +45,7 @@ def test_erasure_survives_restore_of_earlier_backup(tmp_path, monkeypatch):
         assert "is in use" in run_documented_command(restore, 1)
 
     assert json.loads(run_documented_command(f"{restore} --json"))["records_erased"] == 2
-    result = CliRunner().invoke(app, ["people", "show", IBAN, *CONFIG.split(), "--json"])
+    result = CliRunner().invoke(app, ["personal-data", "show", IBAN, *CONFIG.split(), "--json"])
     assert result.exit_code == 1
     assert json.loads(result.stdout)["error"].keys() == {"code", "sentence", "hint"}
     assert json.loads(result.stdout)["error"]["code"] == "NOT_FOUND"

@@ -69,7 +69,7 @@ def test_link_opened_in_two_tabs_is_paid_once(network, chromium):
     shop_key = LocalSigner.generate()
     shop = network.open_account("bank-b", shop_key)
     with network.blocking_wallet("bank-b") as bank:
-        badge = str(bank.sign_badge(shop, "Corner Shop"))
+        badge = str(bank.sign_payee_credential(shop, "Corner Shop"))
     wallet = BrowserWallet(secret, hex(chain_of(genesis_hash(network.file.genesis))))
     address = network.file.books[0].url
     requested_urls = []
@@ -128,7 +128,7 @@ def test_link_opened_in_two_tabs_is_paid_once(network, chromium):
     ]
     assert len({json.dumps(message["id"]) for message in wallet.signed_messages}) == 1
     with network.blocking_wallet("bank-b", shop, shop_key) as owner:
-        owner.expect(link)
+        owner.register_request(link)
         assert [(entry.order, str(entry.balance)) for entry in owner.history()] == [
             ("order-1001", "12.50")
         ]

@@ -22,7 +22,7 @@ from tests.networks import run_network
 from tests.replication import wait_until_replicated
 from tests.security.raw_client import RawHttpsClient
 
-LIMITS = {"one_payment": "500.00", "in_24_hours": "5000.00", "people_decide": "5000.00"}
+LIMITS = {"one_payment": "500.00", "in_24_hours": "5000.00", "review_limit": "5000.00"}
 
 
 @dataclass
@@ -53,7 +53,7 @@ class User:
 
     def create_request(self, **fields: str) -> PageResponse:
         with self.net.blocking_wallet(self.bank) as bank:
-            badge = str(bank.sign_badge(self.account, "Corner Shop"))
+            badge = str(bank.sign_payee_credential(self.account, "Corner Shop"))
         fields = {"reference": "order-1", "asset": "USD", "badge": badge} | fields
         return self.submit(self.pages.open("/ask"), **fields)
 
@@ -70,7 +70,7 @@ class User:
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     with run_network(tmp_path_factory.mktemp("actions") / "net", members=1) as network:
         with network.blocking_wallet("central-bank") as governor:
-            assert governor.change({"limit": [{"asset": "USD", "tier": 1, **LIMITS}]})
+            assert governor.apply_change({"limit": [{"asset": "USD", "tier": 1, **LIMITS}]})
         network.start_books()
         yield network
 

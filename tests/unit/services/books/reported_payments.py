@@ -18,7 +18,6 @@ def ledger_with_reports() -> SettlementScenario:
     """Return a network in which Alice has paid the shop 23 times, and Carol once, above 10 USD."""
     scenario = SettlementScenario()
     fake_ledger, alice = scenario.fake_ledger, scenario.alice
-    fake_ledger.upgrade_to()
     rows = limit_row("received_amount", 10_00, action=REPORT), limit_row("received_amount", 900_00)
     limits = LimitSet("USD", 2, NO_ACCOUNT, rows, ZERO)
     fake_ledger.seal(

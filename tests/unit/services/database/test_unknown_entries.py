@@ -43,7 +43,6 @@ from tests.books.ledgers import (
     AccountHolder,
     FakeLedger,
     load_books,
-    make_test_genesis,
 )
 from tests.unit.services.iso.statements import WRITER, parse_page
 
@@ -90,7 +89,7 @@ class Scenario:
 
 @pytest.fixture
 async def scenario(database: Database) -> Scenario:
-    ledger = FakeLedger(make_test_genesis())
+    ledger = FakeLedger()
     alice, bob = ledger.open(ALDER), ledger.open(BIRCH)
     ledger.seal(ledger.make_issue(alice, 100_00))
     _, second, _ = (

@@ -15,7 +15,6 @@ from tallystick.services.personal_data import key_database, online_scrub, person
 from tallystick.services.personal_data.key_database import KeyDatabaseBusy, PostgresKeyDatabase
 from tallystick.services.personal_data.online_scrub import scrub_online
 from tallystick.services.personal_data.person_keys import HOLDS, MARKS, NAMES, PEOPLE
-from tallystick.services.sql.session_monitor import FEATURE_LEVEL_0_5
 from tests.books.keys import read_secrets
 
 TABLES = PEOPLE, MARKS, NAMES, HOLDS
@@ -177,30 +176,6 @@ def test_scrub_repeats_lost_batches_and_keeps_table_properties(vault, open_anoth
     state = vault.keys.read(read_state)
     scrub_with(vault, lose_batches)
     assert vault.keys.read(read_state) == state
-
-
-@on_postgresql
-def test_no_draft_remains_beside_an_earlier_release(vault, open_another_vault):
-    """That release's backups of the store would include it."""
-    other, rows = open_another_vault(), vault.keys.read(read_rows)
-
-    def start_earlier_release(step):
-        if step == 2:  # the first batch has been copied
-            for level in range(FEATURE_LEVEL_0_5 + 1):
-                lock_class = int.from_bytes(b"tlly") + level
-                execute(other, f"SELECT pg_advisory_lock_shared({lock_class}, 7)")
-
-    def check_refusal(after_step):
-        with pytest.raises(OperationalError, match="finish the upgrade"):
-            scrub_with(vault, after_step)
-        assert vault.keys.read(vault.keys.drafts.list_names) == []
-        assert vault.keys.read(read_rows) == rows
-        assert has_key_traces(vault)
-
-    check_refusal(start_earlier_release)
-    abandoned_draft = table_drafts.Draft(PEOPLE)
-    vault.keys.write(partial(vault.keys.drafts.create, draft=abandoned_draft))
-    check_refusal(lambda _: None)
 
 
 @on_postgresql

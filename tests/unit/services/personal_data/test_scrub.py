@@ -143,16 +143,15 @@ def test_scrub_check_fails_for_non_owner_role(server, postgres):
         clerk.check_can_scrub()
 
 
-def test_writer_excludes_writers_of_all_releases_but_not_a_vacuum(server, postgres):
+def test_writer_excludes_other_writers_but_not_a_vacuum(server, postgres):
     vault, _, database = postgres
     vault.initialize()
 
     def try_locks(_):
         begin = "BEGIN; SET LOCAL lock_timeout = 1; "
         server.sql("BEGIN; LOCK people IN SHARE UPDATE EXCLUSIVE MODE NOWAIT", database)
-        for lock in (key_database._EXCLUDE_WRITERS.text, "LOCK people IN SHARE ROW EXCLUSIVE MODE"):
-            with pytest.raises(AssertionError, match="canceling statement"):
-                server.sql(begin + lock, database)
+        with pytest.raises(AssertionError, match="canceling statement"):
+            server.sql(begin + key_database._EXCLUDE_WRITERS.text, database)
 
     vault.keys.write(try_locks)
 

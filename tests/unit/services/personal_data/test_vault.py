@@ -345,11 +345,14 @@ def test_cache_eviction_is_not_mistaken_for_erasure(vault, monkeypatch):
     assert vault.open([first, second], ciphertext, "message") == b"text"
 
 
-def test_compressed_record_is_smaller_and_its_format_is_authenticated(vault, open_another_vault):
+def test_compressed_record_is_smaller_and_its_format_is_authenticated(
+    vault, open_another_vault, monkeypatch
+):
     people = [vault.get_or_create_person("iban:DE1")]
     document = sample_document("pacs.008.001.08").encode()
-    plain = vault.encrypt(people, document, "message")
-    vault.should_compress = True
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(compression, "COMPRESSED_BYTES_MIN", len(document) + 1)
+        plain = vault.encrypt(people, document, "message")
     compressed = vault.encrypt(people, document, "message")
     assert len(compressed) < len(plain) / 2
     for sealed, other in (plain, compressed), (compressed, plain):

@@ -145,7 +145,6 @@ def test_blocking_wallet_streams_events(harness):
 def test_open_stream_reports_cancellation_and_expiry(tmp_path):
     ledger = SettlementScenario()
     fake_ledger, alice, shop = ledger.fake_ledger, ledger.alice, ledger.shop
-    fake_ledger.upgrade_to()
     fake_ledger.seal(fake_ledger.make_issue(alice, 100_00))
     legs = (alice, shop, "USD", 5_00), (shop, alice, "EUR", 4_00)
     terms = {"settle_by_ms": fake_ledger.now_ms + DAY_MS}

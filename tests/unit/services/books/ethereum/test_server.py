@@ -198,7 +198,6 @@ def test_customer_reads_only_own_balance(
 def test_asset_added_after_genesis_has_contract(tmp_path: Path) -> None:
     ledger = FakeLedger()
     alice = ledger.open(ALDER)
-    ledger.raise_level()
     with BooksHarness(tmp_path, ledger) as books:
         handler = RpcHandler(books.books, books.parts.block_watcher, "1")
         contract = "0x" + handler.assets.contract_address("BHD").hex()

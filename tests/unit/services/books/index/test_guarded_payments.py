@@ -73,7 +73,7 @@ def play(*scenes):
         builder.block(builder.sign_upgrade(1))
     for scene in (upgrade_with_paused_payments, *scenes):
         scene(builder)
-    ledger = FakeLedger(genesis())
+    ledger = FakeLedger(genesis(), level=1)
     ledger._keys = SimpleNamespace(sign=lambda node, message: vote_key(0x10 + node).sign(message))
     for time_ms, transactions, _ in builder.history.blocks:
         ledger.now_ms = time_ms - 500

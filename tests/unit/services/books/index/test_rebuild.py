@@ -9,6 +9,7 @@ import pytest
 from sqlalchemy import Connection, inspect, select, update
 
 from tallystick.common.errors import OperationalError
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.index import rebuild as rebuilding
 from tallystick.services.books.index.projection.block_writer import BlockWriter
@@ -65,8 +66,9 @@ class Killed(Exception):
     """Raised to simulate SIGKILL."""
 
 
-async def test_rebuild_keeps_rows_and_drops_old_tables(database: Database) -> None:
-    ledger = build_random_ledger(1, blocks=130, payments=4, customer_count=4)
+@pytest.mark.parametrize("level", [1, NEWEST])
+async def test_rebuild_keeps_rows_and_drops_old_tables(database: Database, level: int) -> None:
+    ledger = build_random_ledger(1, blocks=130, payments=4, customer_count=4, level=level)
     await database.write(initialize_books, ledger.genesis)
     await database.write(index_ranges, BlockWriter(), verify_ranges(ledger))
     books = Books(database, ledger.genesis)
@@ -179,17 +181,12 @@ async def test_older_tables_are_rebuilt_and_newer_ones_refused(
 
     await set_format(FORMAT + 1)
     ledger.seal()
-    await database.write(initialize_books, ledger.genesis)  # the next format is readable
-    books = Books(database, ledger.genesis)
-    assert (await books.run_query(lambda snapshot: snapshot.as_of)).height == state.height
     with pytest.raises(OperationalError, match="a newer release"):
         await database.write(writer.write, [ledger.blocks[-1]])
-
-    await set_format(FORMAT + 2)
     with pytest.raises(OperationalError, match="a newer release"):
         await database.write(initialize_books, ledger.genesis)
     with pytest.raises(Refused, match="different release"):
-        await books.run_query(lambda snapshot: snapshot.as_of)
+        await Books(database, ledger.genesis).run_query(lambda snapshot: snapshot.as_of)
 
 
 async def test_short_rebuild_reports_final_height(database: Database) -> None:

@@ -21,10 +21,8 @@ from tests.books.ledgers import (
     ALDER,
     BIRCH,
     CAP_MINOR,
-    CENTRAL,
     FakeLedger,
     load_books,
-    make_test_genesis,
 )
 
 BANKS = {"payer's": Viewer("a", participant=ALDER), "payee's": Viewer("b", participant=BIRCH)}
@@ -32,10 +30,10 @@ BANKS = {"payer's": Viewer("a", participant=ALDER), "payee's": Viewer("b", parti
 
 def make_level_2_ledger() -> tuple[FakeLedger, LedgerPosition]:
     """Return a level 2 ledger and the position of a payment that nearly reached a limit."""
-    ledger = FakeLedger(replace(make_test_genesis(), governor=CENTRAL))
+    ledger = FakeLedger(level=1)
     alice, bob = ledger.open(ALDER), ledger.open(BIRCH)
     ledger.seal(ledger.make_issue(alice, 30_000_00))
-    ledger.raise_level()
+    ledger.upgrade_to(2)
     (outcome, _) = ledger.seal(
         ledger.make_transfer(alice, bob, CAP_MINOR), ledger.make_transfer(alice, bob, CAP_MINOR + 1)
     )

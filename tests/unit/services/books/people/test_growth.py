@@ -5,7 +5,6 @@ from collections import Counter
 import pytest
 from sqlalchemy import Engine, delete, event
 
-from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.hub.builders import build_iban
 from tallystick.services.books.backup import key_comparison
@@ -28,7 +27,6 @@ from tallystick.services.compliance.cases.customer_queries import (
 from tallystick.services.database.queries.customer_names import find_customer_names
 from tallystick.services.database.queries.payee_names import find_payee_accounts
 from tallystick.services.database.store.notes import add_note
-from tallystick.services.iso.store import compression_switch
 from tallystick.services.personal_data.holdings import END_MS
 from tallystick.services.personal_data.identifiers import ANYBODY, iban_identifier
 from tallystick.services.personal_data.person_keys import PEOPLE
@@ -61,11 +59,10 @@ def measure():
 
 
 @pytest.fixture
-async def bank(database, tmp_path, monkeypatch, request):
+async def bank(database, tmp_path, monkeypatch):
     monkeypatch.setattr(key_comparison, "PAGE_ROWS", 2)
     monkeypatch.setattr(purge, "PROMPT_SCRUB_KEYS_MAX", 2)
-    level = getattr(request, "param", NEWEST)
-    async with open_hub_bank(database, tmp_path, level=level) as bank:
+    async with open_hub_bank(database, tmp_path) as bank:
         await prepare_databases(bank.books)
         yield bank
 
@@ -164,13 +161,3 @@ async def test_start_keeps_the_alert_of_a_complete_comparison(bank):
     assert "lacks 1 of the keys" in (await check_key_consistency(bank.books))[0]
     assert await check_key_consistency(bank.books, is_quick=True) == []
     assert await bank.database.read(list_open_alerts_of_kind, BooksAlertKind.PEOPLE_KEYS)
-
-
-@pytest.mark.parametrize("bank", [7], indirect=True)
-async def test_compression_waits_for_the_protocol_level_and_every_instance(bank, monkeypatch):
-    for level in (8, 9, 10):
-        bank.ledger.raise_level(level)
-        await bank.catch_up()
-        assert await bank.books.run_query(compression_switch.can_compress) == (level == 10)
-    monkeypatch.setattr(compression_switch, "is_earlier_release_connected", lambda *_: True)
-    assert not await bank.books.run_query(compression_switch.can_compress)

@@ -133,7 +133,7 @@ async def test_message_is_kept_if_the_ledger_may_lack_its_transaction_id(bank, m
     text = samples.sample_document("pacs.008.001.08").replace("<UETR>", "<TxId>T</TxId><UETR>")
     monkeypatch.setattr(samples, "sample_document", lambda _: text)
     await pay(bank, ERIKA)
-    bank.ledger.raise_level(8)
+    bank.ledger.upgrade_to(8)
     await advance(bank, DAY_MS)
     await pay(bank, MAX)
     await advance(bank)

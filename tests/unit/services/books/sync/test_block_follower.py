@@ -116,7 +116,6 @@ async def test_blocks_without_findings_are_accepted_only_if_no_node_has_them(
 ) -> None:
     monkeypatch.setattr(node_selection, "UNCONFIRMED_BACKOFF_S", 0)
     fake_ledger = FakeLedger()
-    fake_ledger.raise_level(2)
     payer, payee = fake_ledger.open(ALDER), fake_ledger.open(ALDER)
     fake_ledger.seal(fake_ledger.make_issue(payer, 10_00))
     fake_ledger.seal(fake_ledger.make_transfer(payer, payee, 1_00))

@@ -322,7 +322,6 @@ def test_issuance_is_prepared_in_its_form(tmp_path: Path) -> None:
 
 
 def test_queued_payment_and_its_cancellation_are_approved(bank: ApprovingBank) -> None:
-    bank.ledger.upgrade_to()
     bank.pages.index_new_blocks()
     bank.pages.clock.ms = bank.ledger.now_ms
     payment_path = prepare_in_form(bank, amount="20000", priority="high")

@@ -29,7 +29,6 @@ def scenario() -> tuple[FakeLedger, AccountHolder]:
     """
     fake_ledger = FakeLedger()
     alice, bob = fake_ledger.open(ALDER), fake_ledger.open(BIRCH)
-    fake_ledger.raise_level()
     fake_ledger.seal(fake_ledger.make_issue(alice, 100_000_00))
     for _ in range(4):
         fake_ledger.seal(fake_ledger.make_transfer(alice, bob, CAP_MINOR))

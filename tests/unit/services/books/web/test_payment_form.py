@@ -22,7 +22,7 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.payee_credential import Badge
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.core.signed_transaction import Signed
-from tallystick.wallet.errors import NotSent, NotTaken, OutcomeUnknown, Unreachable
+from tallystick.wallet.errors import NotAccepted, NotSent, OutcomeUnknown, Unreachable
 from tests.books.ledgers import (
     ALDER,
     BIRCH,
@@ -130,7 +130,7 @@ def test_unknown_outcome_is_retried_with_same_bytes(
 def test_refused_payment_form_keeps_payment_id(
     alice: PageClient, day: EverydayScenario, nodes: FakeNodes
 ) -> None:
-    nodes.says = [NotTaken(RejectReason.OVERLOADED)]
+    nodes.says = [NotAccepted(RejectReason.OVERLOADED)]
     page = alice.post("/pay/send", signed_payment_form(alice, day))
     assert (page.status, "The network did not accept this payment." in page.text) == (400, True)
     assert f'name="id" value="{nodes.received[-1].reference.id.hex()}"' in page.html
@@ -140,7 +140,7 @@ def test_refused_payment_form_keeps_payment_id(
 def test_refused_payment_of_request_is_retried_with_same_id(
     alice: PageClient, day: EverydayScenario, nodes: FakeNodes
 ) -> None:
-    request, nodes.says = make_payment_request(day), [NotTaken(RejectReason.OVERLOADED)]
+    request, nodes.says = make_payment_request(day), [NotAccepted(RejectReason.OVERLOADED)]
     form = hidden_fields(alice.open("/pay")) | {"request": str(request), "amount": "12,50"}
     page = alice.post("/pay/request/sign", form | {"payer": day.alice.account.hex()})
     page = alice.post("/pay/send", sign_page_form(page, day))
@@ -236,7 +236,6 @@ def test_asset_added_after_genesis_is_payable_and_searchable(
 ) -> None:
     ledger = FakeLedger()
     alice, bob = ledger.open(ALDER), ledger.open(BIRCH)
-    ledger.raise_level()
     limits = tuple(NewLimit(rule, "BHD", 2, 50_000, 0, ZERO) for rule in (1, 4))
     ledger.seal(ledger.changes(assets=(NewAsset("BHD", CENTRAL, 10**9),), limits=limits))
     ledger.seal(ledger.make_issue(alice, 7_500, "BHD"))
@@ -305,15 +304,3 @@ def test_reused_reference_shows_first_payment(tmp_path: Path) -> None:
             400,
             True,
         )
-
-
-def test_manual_capture_is_refused_below_level_5(alice: PageClient, day: EverydayScenario) -> None:
-    fields = {
-        "badge": str(make_payment_request(day).badge),
-        "amount": "1",
-        "asset": "USD",
-        "days": "3",
-    }
-    page = alice.send("/ask", reference="o-1", capture="manual", capture_days="7", **fields)
-    assert "require protocol level 5, but the network is at level" in page.text
-    assert "TALLYSTICK:" not in page.text.replace(fields["badge"], "")

@@ -5,6 +5,7 @@ from datetime import datetime
 
 import pytest
 
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.payment_refs import encode_refund_reference
 from tallystick.services.books.webhooks.events import LedgerEvents
 from tallystick.services.books.webhooks.subscriptions import Webhook
@@ -38,16 +39,15 @@ async def test_lagging_replica_does_not_rewind_cursor(database: Database) -> Non
     assert await events.read_events_after(webhook, 32) == ([], future_position)
 
 
-def open_funded_accounts():
-    ledger = FakeLedger()
+def open_funded_accounts(level: int = NEWEST):
+    ledger = FakeLedger(level=level)
     payer, payee = ledger.open(ALDER), ledger.open(ALDER)
     ledger.seal(ledger.make_issue(payer, 10_00))
     return ledger, payer, payee
 
 
 async def test_event_has_the_same_id_for_every_webhook_from_level_10(database: Database) -> None:
-    ledger, payer, payee = open_funded_accounts()
-    ledger.upgrade_to(9)
+    ledger, payer, payee = open_funded_accounts(level=9)
     ledger.seal(ledger.make_transfer(payer, payee, 1_00))
     ledger.upgrade_to(10)
     ledger.seal(ledger.make_transfer(payer, payee, 2_00))

@@ -27,7 +27,6 @@ def make_changed_ledger() -> tuple[FakeLedger, AccountHolder]:
     """
     ledger = FakeLedger()
     alice, bob = ledger.open(ALDER), ledger.open(BIRCH)
-    ledger.raise_level()
     ledger.seal(ledger.make_issue(alice, 900_00), ledger.make_transfer(alice, bob, 1_00, "GBP"))
     current_limit = latest_limits(ledger.limits())[1, "USD", 3]
     gbp_limits = tuple(NewLimit(rule, "GBP", 3, 50_00, 0, ZERO) for rule in (1, 4))

@@ -42,7 +42,6 @@ def fake_ledger() -> FakeLedger:
     ledger = FakeLedger()
     alice, bob = ledger.open(ALDER), ledger.open(BIRCH)
     CUSTOMERS.update(alice=alice, bob=bob)
-    ledger.raise_level()
     ledger.seal(ledger.make_issue(alice, 100_000_00))
     for _ in range(4):
         ledger.seal(ledger.make_transfer(alice, bob, CAP_MINOR))

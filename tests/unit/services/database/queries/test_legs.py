@@ -312,7 +312,6 @@ def test_views_list_legs_and_reserved_funds(ask):
 async def test_netting_pass_posts_credits_first(database):
     """No ledger queues yet, so two rejected instructions are rewritten as a queue and its pass."""
     scenario = SettlementScenario()
-    scenario.fake_ledger.upgrade_to()
     alice, shop = scenario.alice, scenario.shop
     instructions = [
         scenario.make_instruction(payer, (payer, payee, "USD", 10_00))

@@ -33,9 +33,8 @@ async def read_books_usage(books, holder: AccountHolder) -> int:
 
 @FULL_AND_SHARD
 async def test_unpaid_reservations_are_released_if_they_began_from_level_7(database, shard):
-    scenario = SettlementScenario()
+    scenario = SettlementScenario(FakeLedger(level=6))
     network, alice, shop = scenario.fake_ledger, scenario.alice, scenario.shop
-    network.upgrade_to(6)
     network.seal(network.make_issue(alice, 4_000_00))
     early, voided, captured, pending = map(scenario.make_authorization, (1, 20, 500, 4_000))
     scenario.seal("early", early)

@@ -3,6 +3,7 @@
 import pytest
 from sqlalchemy import select
 
+from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.services.database.cursor import last_block_position
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.sql.connections import Database
@@ -23,9 +24,11 @@ def query_balances(snapshot: ReadSnapshot, height: int) -> dict[tuple[bytes, str
     return {(account, code): balance_minor for account, code, balance_minor in rows}
 
 
-@pytest.mark.parametrize("seed", range(3))
-async def test_indexed_balances_match_ledger_at_every_height(database: Database, seed: int) -> None:
-    ledger = build_random_ledger(seed, blocks=12, payments=12, customer_count=6)
+@pytest.mark.parametrize("level", LEVELS)
+async def test_indexed_balances_match_ledger_at_every_height(
+    database: Database, level: int
+) -> None:
+    ledger = build_random_ledger(level, blocks=12, payments=12, customer_count=6, level=level)
     books = await load_books(database, ledger)
     expected: dict[tuple[bytes, str], int] = {}
     for height, changed in enumerate(ledger.changed, start=1):

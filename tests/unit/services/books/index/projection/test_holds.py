@@ -5,6 +5,7 @@ settlement.
 import pytest
 from sqlalchemy import select
 
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.proofs.verification_result import EXIT_INTERIM, EXIT_VERIFIED
 from tallystick.network.proofs.verifier import Verifier
@@ -14,6 +15,8 @@ from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.sql.connections import Database
 from tests.books.held_payment_scenario import build_held_payment_scenario
 from tests.books.ledgers import load_books
+
+pytestmark = pytest.mark.parametrize("level", [3, NEWEST])
 
 
 def query_balances(snapshot: ReadSnapshot, height: int) -> dict[bytes, int]:
@@ -29,9 +32,9 @@ def query_balances(snapshot: ReadSnapshot, height: int) -> dict[bytes, int]:
 
 
 async def test_balances_match_ledger_while_payments_are_held(
-    database: Database,
+    database: Database, level: int
 ) -> None:
-    ledger = build_held_payment_scenario().fake_ledger
+    ledger = build_held_payment_scenario(level=level).fake_ledger
     books = await load_books(database, ledger)
     expected: dict[bytes, int] = {}
     for height, changed in enumerate(ledger.changed, start=1):
@@ -43,10 +46,8 @@ async def test_balances_match_ledger_while_payments_are_held(
     assert len(indexed) == 2
 
 
-async def test_holds_table_records_open_and_ended_holds(
-    database: Database,
-) -> None:
-    scenario = build_held_payment_scenario()
+async def test_holds_table_records_open_and_ended_holds(database: Database, level: int) -> None:
+    scenario = build_held_payment_scenario(level=level)
     books = await load_books(database, scenario.fake_ledger)
 
     def query_holds(snapshot: ReadSnapshot) -> dict[bytes, int | None]:
@@ -74,9 +75,9 @@ async def test_holds_table_records_open_and_ended_holds(
     ],
 )
 async def test_interim_and_final_receipts_verify(
-    database: Database, name: str, status: Status, cause: Cause
+    database: Database, level: int, name: str, status: Status, cause: Cause
 ) -> None:
-    scenario = build_held_payment_scenario()
+    scenario = build_held_payment_scenario(level=level)
     books = await load_books(database, scenario.fake_ledger)
     interim, final = [
         await books.run_query(
