@@ -101,7 +101,7 @@ def lose_and_recover(network: LocalNetwork) -> None:
 def recovery(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Recovery]:
     network = LocalNetwork.init(tmp_path_factory.mktemp("disaster") / "network")
     try:
-        network.start_all(observer=False, level=1)  # the verifier of 0.1.0 reads no later level
+        network.start_all(observer=False)
         before = issue(network)
         lose_and_recover(network)
         yield Recovery(network, before, issue(network))

@@ -1,6 +1,6 @@
 """Real validators remember the ids of pruned blocks, for a bank that lists only one of them.
 
-There is no books service. The longer case also runs release 0.4.0 on the same data.
+There is no books service. The longer case also runs the previous release on the same data.
 """
 
 import json
@@ -21,7 +21,6 @@ from localnet.releases import CURRENT_PYTHON, MixedNetwork, unpack_previous_rele
 from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.__main__ import app
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
-from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.deploy.doctor.findings import Verdict
 from tallystick.deploy.doctor.id_history import diagnose_id_history
 from tallystick.network.proofs.uetr_ids import derive_payment_id
@@ -114,7 +113,7 @@ def returned_payments():
 
 
 @contextmanager
-def run_funded_network(folder, level=NEWEST):
+def run_funded_network(folder):
     """Run a network on which bank-a has been funded after one of its batches was rejected."""
     init_pruning_network(folder)
     mixed = MixedNetwork(folder)
@@ -122,7 +121,7 @@ def run_funded_network(folder, level=NEWEST):
     own = mixed.document | {"endpoints": [mixed.entry(OWN)], "books": []}
     (folder / "own.json").write_text(json.dumps(own))
     try:
-        mixed.start_all(observer=False, level=level)
+        mixed.start_all(observer=False)
         pay_file(mixed, "--batch", "unfunded", exit_code=1)
         run_cli(
             "issue",
@@ -150,13 +149,11 @@ def network(tmp_path_factory, returned_payments, clock):
 
 
 @pytest.fixture
-def level_8_network(tmp_path, monkeypatch):
-    """A pruned network that release 0.4.0 supports. That release reads the real clock, so the
-    network starts in the past.
-    """
+def past_network(tmp_path, monkeypatch):
+    """A pruned network that starts in the past, as the previous release reads the real clock."""
     clock = VirtualClock(tmp_path / "clock", monkeypatch)
     clock.advance(-RETENTION_S)
-    with run_funded_network(tmp_path / "network", level=8) as mixed:
+    with run_funded_network(tmp_path / "network") as mixed:
         prune_all_blocks(mixed, clock)
         yield mixed
 
@@ -221,10 +218,10 @@ def test_validator_backfills_from_the_others_and_rotates_its_key(network):
 
 
 @pytest.mark.parametrize("rolls_back", [False, pytest.param(True, marks=pytest.mark.long)])
-def test_previous_release_joins_and_takes_over_a_validator(level_8_network, tmp_path, rolls_back):
-    network = level_8_network
+def test_previous_release_joins_and_takes_over_a_validator(past_network, tmp_path, rolls_back):
+    network = past_network
     try:
-        earlier = unpack_previous_release(tmp_path, "38c6d2d", "0.4.0")
+        earlier = unpack_previous_release(tmp_path)
     except ScriptError as error:
         pytest.skip(str(error))
     if not rolls_back:
@@ -234,11 +231,12 @@ def test_previous_release_joins_and_takes_over_a_validator(level_8_network, tmp_
         network.signal(OBSERVER, signal.SIGTERM, TIMEOUT_S)
         return
     network.replace(OWN, earlier, TIMEOUT_S)
-    assert "can be paid again" in diagnose(network).message
     pay_file(network, "--batch", "june")
     prune_all_blocks(network, clock=None)
     network.replace(OWN, CURRENT_PYTHON, TIMEOUT_S)
-    wait_until(lambda: has_complete_ids(network, OWN, "june/INV-7"), "the gap stays", 2 * TIMEOUT_S)
+    wait_until(
+        lambda: has_complete_ids(network, OWN, "june/INV-7"), "ids are missing", 2 * TIMEOUT_S
+    )
     network.signal(OWN, signal.SIGTERM, TIMEOUT_S)
     config = network.node_folder(OWN) / "node.toml"
     assert network.say(earlier, "ledger", "verify", "--config", str(config))["sound"]

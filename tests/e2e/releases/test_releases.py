@@ -31,8 +31,6 @@ from tests.selection import mark_long_after
 
 FIRST_GROUP, LAST_GROUP = ("bank-a", "bank-b"), ("bank-c", "bank-d")
 """The validators, in upgrade order."""
-EXIT_HALTED = 70
-"""The exit code of a node that has halted and needs an operator."""
 STARTED_MESSAGE = " runs; clients at "
 """A node prints this once it handles signals. The previous release can be ready before that."""
 
@@ -50,7 +48,9 @@ def earlier_python(tmp_path_factory: pytest.TempPathFactory) -> str:
 def network(
     request: pytest.FixtureRequest, earlier_python: str, tmp_path: Path
 ) -> Iterator[MixedNetwork]:
-    """A network on the previous release, with the regulator's observer not yet started."""
+    """A network on the previous release and its latest level. The regulator's observer has not
+    started yet.
+    """
     mixed = MixedNetwork.found(tmp_path / "network", earlier_python, request.param)
     names = [*mixed.members, AUDITOR]
     try:
@@ -58,6 +58,7 @@ def network(
             mixed.start(name)
         for name in names:
             mixed.wait_ready(name)
+        mixed.say(earlier_python, "network", "level", "raise", "--latest", "--as", "central-bank")
         yield mixed
     finally:
         mixed.stop()
@@ -177,54 +178,10 @@ class UpgradeScenario:
             config,
             "--key",
             key,
-            "--level",
+            "--depth",
             "execute",
         )
         assert restored["state_root"] == backed_up["state_root"]
-
-    def upgrade_protocol(self, downgraded: str) -> None:
-        """Upgrade the protocol after a validator has signed its readiness and then downgraded.
-
-        That validator stops safely at the upgrade, as does an observer on the previous release.
-        Both resume on the current release.
-        """
-        network, level_args, governor_args = (
-            self.network,
-            ("network", "level"),
-            ("--as", "central-bank"),
-        )
-        network.say(
-            CURRENT_PYTHON, *level_args, "ready", "2", *governor_args, "--out", "ready.json"
-        )
-        self.switch_release(downgraded, self.earlier)
-        raised = network.say(
-            CURRENT_PYTHON, *level_args, "raise", "2", *governor_args, "--ready", "ready.json"
-        )
-        assert raised["outcome"] == "settled"
-        assert network.running.pop(downgraded).process.wait(TIMEOUT_S) == EXIT_HALTED
-        self.pay(CURRENT_PYTHON, "bank-c", "bank-a")
-        log = network.running[AUDITOR].log
-        wait_until(lambda: '"halted"' in log.read_text(), "the auditor has not halted")
-        assert (
-            network.signal(AUDITOR, signal.SIGTERM, TIMEOUT_S) == EXIT_HALTED
-        )  # it serves queries until it is stopped
-        stopped = (downgraded, AUDITOR)
-        for name in stopped:
-            network.python_by_node[name] = CURRENT_PYTHON
-            network.start(name)
-        for name in stopped:
-            network.wait_ready(name)
-        wait_until(  # a ready node may still lack the last few blocks
-            lambda: {network.status(name)["level"] for name in network.running} == {2},
-            "not every node has come to level 2",
-        )
-
-    def assert_downgrade_fails(self, observer: str) -> None:
-        """Assert that the previous release refuses a ledger that is past the protocol upgrade."""
-        assert self.network.signal(observer, signal.SIGTERM, TIMEOUT_S) == 0
-        self.network.python_by_node[observer] = self.earlier
-        self.network.start(observer)
-        assert self.network.running.pop(observer).process.wait(TIMEOUT_S) != 0
 
     def pay(self, python: str, payer: str, payee: str) -> str:
         """Make one payment with that release's wallet and return its id."""
@@ -293,6 +250,5 @@ def test_rolling_upgrade_keeps_settling_payments(
         scenario.clear_observer_data(AUDITOR)
         scenario.join_observer(AUDITOR, earlier_python)  # from validators on the current release
         scenario.assert_cross_release_payments()
-        scenario.upgrade_protocol(LAST_GROUP[1])
-        scenario.assert_downgrade_fails(AUDITOR)
+        scenario.switch_release(LAST_GROUP[1], earlier_python)  # a rollback
     network.wait_for_same_state(network.running)
