@@ -26,8 +26,6 @@ class RespondingBank:
     member_id: str | None
     """The bank's member id in the clearing system."""
     name: str | None
-    quotes_instant_payments: bool = False
-    """Whether the status of an instant payment has the fields in `instant_fields`."""
 
     @property
     def agent(self) -> Agent:

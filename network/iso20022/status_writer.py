@@ -21,7 +21,7 @@ from tallystick.network.iso20022.header_writer import (
     build_id_element,
     build_response_file,
 )
-from tallystick.network.iso20022.instant_fields import QuotedFields, quote_instant_payment
+from tallystick.network.iso20022.instant_fields import quote_instant_payment
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Agent, Header, PaymentIds
 from tallystick.network.iso20022.versions import PAIN_001_2009
@@ -105,9 +105,8 @@ def build_payment_status_report(
     """
     payment = _extract_original_payment(responder, message, order_number)
     ids = payment.ids
-    group, quoted = _identify_original_message(payment), QuotedFields()
-    if responder.quotes_instant_payments:
-        quoted = quote_instant_payment(message, order_number or 1, group, response_id)
+    group = _identify_original_message(payment)
+    quoted = quote_instant_payment(message, order_number or 1, group, response_id)
     content = parent_element(
         "FIToFIPmtStsRpt",
         parent_element(
@@ -190,25 +189,6 @@ def build_order_status_report(
     group = text_element("OrgnlCreDtTm", content.created)
     return _build_customer_report(
         responder, message, content.message_id, group, batch, now, response_id
-    )
-
-
-def build_initiation_rejection(
-    responder: RespondingBank,
-    message: Message,
-    reason: str,
-    text: str,
-    now: datetime,
-    response_id: str,
-) -> bytes:
-    """Return a pain.002 that rejects a whole pain.001. This also works if the pain.001 is
-    invalid.
-    """
-    message_id = message.reference if message.content is None else message.content.message_id
-    reason_element = _build_pain002_reason(responder, message, reason, text)
-    group = text_element("GrpSts", "RJCT") + reason_element
-    return _build_customer_report(
-        responder, message, message_id or "NOTPROVIDED", group, "", now, response_id
     )
 
 

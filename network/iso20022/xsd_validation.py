@@ -53,9 +53,6 @@ class Schemas:
         schema = self._schemas.get(namespace)
         return None if schema is None else SchemaValidator(schema)
 
-    # Earlier names, kept for compatibility.
-    knows = has_namespace
-
 
 class SchemaValidator:
     """Collects the elements of one AppHdr or Document and validates them against its schema."""

@@ -12,8 +12,6 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from functools import partial
-from pathlib import Path
 from types import MappingProxyType
 from typing import Final
 
@@ -21,7 +19,6 @@ from aiohttp import web
 from prometheus_client import CollectorRegistry
 
 from tallystick.common import tracing
-from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.status_writer import parse_status
 from tallystick.network.proofs.uetr_ids import (
     MESSAGE_TYPES,
@@ -33,7 +30,6 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.server.http import common_routes
-from tallystick.server.http.access_control import AccessControl
 from tallystick.server.http.error_responses import ErrorStyle
 from tallystick.server.http.metrics import METRICS_MEDIA_TYPES, metrics_response
 from tallystick.server.http.middleware import PRINCIPAL, MiddlewareDependencies, make_application
@@ -53,14 +49,14 @@ from tallystick.services.iso.messages.instant_terms import FINAL_WITHIN_S, is_ti
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.response_body import MULTIPART, XML, build_response, stream_response
+from tallystick.services.iso.status.refunds import refuses_only_message
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.report_store import REPORT_REQUEST
 from tallystick.services.iso.worker import GatewayWorker
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.runtime.level_wait import LevelWait
 from tallystick.services.sql.connections import Database
 from tallystick.services.sql.leases import read_clock_ms
-from tallystick.wallet.errors import WalletError
-from tallystick.wallet.transport.secret_file import read_secret_text
 
 POLL_INTERVAL_S: Final = 1.0
 """Interval at which a waiting request polls for its payment's outcome if it is not notified."""
@@ -97,9 +93,8 @@ class GatewayApiDependencies:
     registry: CollectorRegistry
     outbox: Outbox
     vault: Vault
+    level: LevelWait
     answer_s: float
-    token_file: Path | None = None
-    """The gateway's own token. Its subject may use the gateway without the scope `gateway`."""
     status_from_ledger: Callable[[str, str | None], Awaitable[bytes | None]] | None = None
     """Returns the pacs.002 for a UETR that the store lacks, for example after a restore."""
     refuses_node_tokens: bool = False
@@ -124,13 +119,11 @@ def make_iso_app(
 
     `forwarded_handler` is the handler for encrypted messages from other banks' gateways.
     """
-    access_control = middleware.access_control.with_permission_hook(
-        _refuse_node_token
-        if parts.refuses_node_tokens
-        else partial(_grant_implied_scope, middleware.access_control, parts.token_file)
-    )
+    if parts.refuses_node_tokens:
+        access_control = middleware.access_control.with_permission_hook(_refuse_node_token)
+        middleware = replace(middleware, access_control=access_control)
     routes = list_routes()
-    app = make_application(replace(middleware, access_control=access_control), routes)
+    app = make_application(middleware, routes)
     app[FORWARDED_HANDLER] = forwarded_handler
     app[GATEWAY_PARTS] = parts
     app[outbox_api.OUTBOX] = parts.outbox
@@ -150,27 +143,6 @@ def _refuse_node_token(principal: Principal) -> Principal:
     return principal
 
 
-def _grant_implied_scope(
-    access_control: AccessControl, token_file: Path | None, principal: Principal
-) -> Principal:
-    """Grant the `gateway` scope to a caller who may submit payments and whose token has the same
-    subject as the gateway's own token.
-
-    This keeps the bank's own tokens working if they were issued before that scope existed. The
-    token file is read on each such request, so a renewed token takes effect immediately.
-    """
-    scopes = principal.scopes
-    if token_file is None or Scope.GATEWAY in scopes or Scope.SUBMIT not in scopes:
-        return principal
-    try:
-        own_token = read_secret_text(token_file)
-    except WalletError as error:
-        raise OperationalError(str(error)) from None
-    if not access_control.matches_token_subject(principal, own_token.strip()):
-        return principal
-    return replace(principal, scopes=scopes | {Scope.GATEWAY})
-
-
 @ROUTES.add(
     "iso_take",
     "POST /v1/iso20022",
@@ -180,7 +152,7 @@ def _grant_implied_scope(
     raw_request={XML: "One or more ISO 20022 messages, up to 4 MiB."},
     other_responses={
         204: "The messages need no response, and the client prefers `multipart/mixed`.",
-        422: "No message was executed. An admi.002 or pain.002 names the cause.",
+        422: "No message was executed. An admi.002 names the cause.",
     },
 )
 async def _submit_messages(request: web.Request) -> web.StreamResponse:
@@ -189,6 +161,7 @@ async def _submit_messages(request: web.Request) -> web.StreamResponse:
     known by then.
     """
     parts = _authorize_caller(request)
+    _require_level(parts)
     traceparent = request.headers.get(tracing.HEADER, "")
     with tracing.trace_request("POST /v1/iso20022", traceparent) as traces:
         parent = traces.get(tracing.REQUEST, traceparent)
@@ -243,6 +216,7 @@ async def _ingest_ordinary_request(
 async def _get_status_reports(request: web.Request) -> web.Response:
     """Get the latest status reports for the payments with this UETR."""
     parts = _authorize_caller(request)
+    _require_level(parts)
     uetr = request.match_info["uetr"].lower()
     try:
         ids = ids_for_uetr(uetr)
@@ -280,7 +254,7 @@ async def _load_latest_reports(
     if stored is None or parts.status_from_ledger is None:
         return reports
     verdict = Verdict(*stored)
-    if is_corrupt or verdict.allows_later_attempt or parts.answers.documents.is_refusal(verdict):
+    if is_corrupt or verdict.allows_later_attempt or refuses_only_message(verdict):
         report = await parts.status_from_ledger(uetr, message_type)
         if report is not None and (current := parse_status(report)) and current[:2] != stored[:2]:
             return [report]
@@ -318,6 +292,12 @@ def _authorize_caller(request: web.Request) -> GatewayApiDependencies:
     return request.app[GATEWAY_PARTS]
 
 
+def _require_level(parts: GatewayApiDependencies) -> None:
+    """Refuse a request that nothing would process while the gateway waits for the level."""
+    if parts.level.problem is not None:
+        raise Refused(RejectReason.NOT_READY, parts.level.problem)
+
+
 @ROUTES.add(
     "iso_passed",
     f"POST {PATH}",
@@ -337,6 +317,7 @@ def _authorize_caller(request: web.Request) -> GatewayApiDependencies:
 )
 async def _receive_from_gateway(request: web.Request) -> web.StreamResponse:
     """Receive encrypted payment messages from another bank's gateway."""
+    _require_level(request.app[GATEWAY_PARTS])
     return await request.app[FORWARDED_HANDLER](request)
 
 
@@ -371,6 +352,8 @@ async def _check_readiness(parts: GatewayApiDependencies) -> tuple[list[str], li
         database_causes + key_causes + [text for text, is_set in instance_causes.items() if is_set]
     )
     shared_causes = [text for text, is_set in other_causes.items() if is_set]
+    if parts.level.problem is not None:
+        shared_causes.append(parts.level.problem)
     if worker.blocking_error and not (causes or shared_causes):
         shared_causes.append("messages cannot be processed; see the log")
     return causes, shared_causes

@@ -20,7 +20,6 @@ from tallystick.services.iso.messages.customer_limits import (
     LimitTable,
     normalize_customer_limits,
 )
-from tallystick.services.iso.messages.queue_terms import WAIT_MS_MAX
 from tallystick.services.iso.required_switches import find_switch_errors
 
 
@@ -89,8 +88,8 @@ class IsoConfig:
     If empty, there is no HTTP server.
     """
     hub_token: Path | None = None
-    """Path of the token that `iso send` uses instead of `token`. If set, the gateway refuses all
-    tokens with the scope submit, because validators receive those and could replay them.
+    """Path of a token with the scope gateway, which `iso send` uses instead of `token`. If set, the
+    gateway refuses all tokens with the scope submit, because validators could replay them.
     """
     answer_s: int = 5
     """Seconds that an HTTP request waits for its payment's outcome."""
@@ -115,10 +114,8 @@ class IsoConfig:
     approver.
     """
     hold_for_s: int = 0
-    """Seconds after which a held payment expires. If 0, the network's maximum applies."""
-    queue_for_s: int = 86_400
-    """Seconds after which a queued payment without `RjctTm` expires, from protocol level 6. With
-    `may_wait`, `hold_for_s` applies instead.
+    """Seconds after which a held payment, or a queued one without `RjctTm`, expires. If 0, the
+    network's maximum applies.
     """
     allow_past_dates: bool = False
     """Whether a payment whose value date has closed is paid on the current business day instead of
@@ -170,14 +167,14 @@ class IsoConfig:
     """
     withdrawal_bic: str = ""
     """An issuer's withdrawal BIC. A pacs.009 for it must pay the holder of the `issuer` role."""
-    directory: bool = False
-    """Whether the gateway applies the participant directory that the governor signs."""
+    directory: bool = True
+    """Must be true or absent. The gateway applies the governor's signed participant directory."""
     exchange: Path = Path("../exchange")
-    """With `directory`: the folder in which directory.json and the banks' files arrive."""
+    """The folder in which directory.json and the banks' files arrive."""
     banks: tuple[str, ...] = ()
-    """With `directory`: the names of the banks to pay. If empty, every listed bank is paid."""
+    """The names of the banks to pay. If empty, every listed bank is paid."""
     imported_bank_files: Path = Path("../banks")
-    """With `directory`: the copies that `bank setup` has imported, whose routes it replaces."""
+    """The copies that `bank setup` has imported, whose routes it replaces."""
 
     @property
     def limits(self) -> LimitTable:
@@ -230,12 +227,10 @@ def _find_config_errors(config: IsoConfig) -> list[str]:
         errors.append(f"account: {config.account!r} is not an account (40 hex digits)")
     if not all(map(_ACCOUNT.fullmatch, config.former_accounts or ())):
         errors.append("former_accounts: each account must have 40 hex digits")
-    duration_fields = ("answer_s", "open_after_s", "valid_for_s", "give_up_s", "queue_for_s")
+    duration_fields = ("answer_s", "open_after_s", "valid_for_s", "give_up_s")
     errors += [
         f"{name} must be at least 1" for name in duration_fields if getattr(config, name) < 1
     ]
-    if config.queue_for_s * 1_000 > WAIT_MS_MAX:
-        errors.append(f"queue_for_s must be at most {WAIT_MS_MAX // 1_000} (7 days)")
     if config.message_grace_s < 0:
         errors.append("message_grace_s must not be negative")
     if config.hold_for_s < 0:

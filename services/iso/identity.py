@@ -88,7 +88,7 @@ async def find_credential_error(wallet: Wallet) -> str | None:
         except WalletError as error:
             if is_invalid_token(error):
                 return (
-                    f"the nodes rejected the token ({error.sentence}); renew the token in the "
+                    f"the nodes rejected the token ({error.message}); renew the token in the "
                     "`token` file"
                 )
             return None

@@ -7,15 +7,12 @@ the ledger for the outbox. SQLite serves one instance, which a lock file ensures
 import asyncio
 import fcntl
 import os
-import socket
 from collections.abc import Coroutine, Iterable, Iterator
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass
-from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.ids import AccountId
 from tallystick.server.http.https_server import ApiServer
@@ -42,11 +39,11 @@ from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.services.iso.reports.report_pages import ReportPages
 from tallystick.services.iso.status.comparison import get_id_status
 from tallystick.services.iso.store import message_store, store_ownership
-from tallystick.services.iso.store.compression_switch import CompressionSwitch
 from tallystick.services.iso.store.message_index import MessageIndexer
 from tallystick.services.iso.worker import GatewayWorker
 from tallystick.services.personal_data.vault import Vault, open_vault
 from tallystick.services.runtime.books_config import BooksConfig, database_url
+from tallystick.services.runtime.level_wait import LevelWait
 from tallystick.services.sql.connections import Database, SqliteDatabase, open_database
 from tallystick.services.sql.leases import Lease
 from tallystick.wallet.client import Wallet
@@ -65,7 +62,7 @@ class RunningGateway:
 
     worker: GatewayWorker
     inbox: Inbox
-    delivery: InboundDelivery | None
+    delivery: InboundDelivery
     notifier: Notifier | None
     server: ApiServer
     monitor: Monitor
@@ -73,7 +70,7 @@ class RunningGateway:
     pending: PendingWatch
     lost_messages: LostMessages
     indexer: MessageIndexer
-    compression: CompressionSwitch
+    level: LevelWait
     returns: OrderedReturns
     outbox: Outbox
     lease: Lease | None
@@ -83,16 +80,15 @@ class RunningGateway:
     offers: OfferStatuses
     instant_inbox: Inbox | None
     reports: ReportPages
-    directory: DirectoryWatch | None
+    directory: DirectoryWatch
 
     async def run(self) -> None:
         """Run until cancelled or a task fails, and then drain."""
+        await self._wait_for_level()
         components = self.worker, self.inbox, self.monitor, self.rules, self.pending, self.outbox
         work = asyncio.create_task(
             _run_together(
-                part.run()
-                for part in (*components, self.witness, self.compression, self.instant_inbox)
-                if part
+                part.run() for part in (*components, self.witness, self.instant_inbox) if part
             )
         )
         jobs = asyncio.create_task(
@@ -107,6 +103,15 @@ class RunningGateway:
             await self.worker.finish_batches()
             work.cancel()
             await _join_tasks([work, jobs])
+
+    async def _wait_for_level(self) -> None:
+        """Start no task, and so pay nothing, until the network has the required protocol level."""
+        try:
+            if self.level.problem is not None:
+                await self.level.wait()
+        except BaseException:
+            await self.server.stop()
+            raise
 
     async def _run_jobs(self) -> None:
         """Run the jobs that one instance does for all."""
@@ -178,7 +183,6 @@ async def bind_store(config: IsoConfig, books: Books, wallet: Wallet) -> int:
     stored_identity = await database.read(store_ownership.owner)
     identity = await resolve_identity(wallet, configured_account, stored_identity)
     wallet.own_account = identity.account
-    location = socket.gethostname().encode() + b"\0" + bytes(config.folder.resolve())
     banks = (participant.id for participant in wallet.banks if participant.id != identity.bank)
     other_root_accounts = {wallet.terms.root_account(bank) for bank in banks}
     decided_keys = []
@@ -188,9 +192,8 @@ async def bind_store(config: IsoConfig, books: Books, wallet: Wallet) -> int:
         check = DuplicateCheck(wallet, books)
         lookups = await check.look_up(keys, stored_identity.account)
         decided_keys = [key for key, lookup in lookups.items() if get_id_status(lookup).is_final]
-    holder = sha256(location).digest()
     await database.write_durably(
-        store_ownership.acquire, identity, other_root_accounts, holder, unix_ms(), decided_keys
+        store_ownership.acquire, identity, other_root_accounts, decided_keys
     )
     return identity.bank
 

@@ -86,17 +86,15 @@ def build_ledger_components(
     """Create the components that check, sign and reject payments on the ledger."""
     valid_for_ms = config.valid_for_s * 1_000
     longest_ms = longest_hold_ms(wallet.terms.max_validity_ms)
-    hold_for_ms = (config.hold_for_s * 1_000 or longest_ms) if config.may_wait else None
+    hold_for_ms = config.hold_for_s * 1_000 or longest_ms
     books = reporter.books
     rules = NetworkRules(wallet, reporter.bank)
     duplicate_check = build_duplicate_check(config, wallet, books, reporter.bank)
     agent = reporter.by.agent
     customers = CustomerCheck(books, vault, reporter.bank, agent, config.limits, wallet.now_ms)
     customers.warn_of_unknown_assets(wallet.terms.exponents)
-    approvals = PaymentApprovals(
-        wallet, books.database, vault, reporter.bank, config.request_approval
-    )
-    canceller = PendingCanceller(wallet, books.database, approvals)
+    approvals = PaymentApprovals(wallet, books.database, vault, reporter.bank)
+    canceller = PendingCanceller(wallet, books.database)
     refusals = RefusalRecorder(wallet, duplicate_check, valid_for_ms, canceller)
     former_accounts = FormerAccounts(
         wallet.account, books.database, duplicate_check, refusals, rules
@@ -114,7 +112,6 @@ def build_ledger_components(
             reporter.zone,
             valid_for_ms,
             hold_for_ms,
-            config.queue_for_s * 1_000,
             config.allow_past_dates,
             schedules_orders=config.schedule_orders,
             pays_instantly=config.instant,

@@ -28,15 +28,25 @@ SWITCH_EFFECTS: Final[Mapping[str, str]] = {
     ),
     "may_wait": (
         "A payment that needs a review is PDNG until a reviewer decides, instead of RJCT, and a "
-        "queued payment without RjctTm expires after hold_for_s instead of queue_for_s."
+        "queued payment without RjctTm expires after hold_for_s."
     ),
     "hand_over": (
         "Each payment's message goes to the payee's bank first, so a payment gets RJCT if that "
         "bank refuses it or cannot be reached, and the hub receives other banks' messages; the "
         "banks must exchange descriptors with `iso descriptor` and `iso trust`."
     ),
+    "directory": (
+        "Once the governor has published a participant directory, the gateway routes payments by "
+        "it, so a payment to a bank that it omits gets RJCT RC04."
+    ),
 }
-"""Each switch's effect on a hub that has run without it. Only `hand_over` is true if absent."""
+"""Each switch's effect on a hub that has run without it. The last two are true if absent."""
+
+_REMEDY: Final = (
+    "With a bank.toml, run `tallystick bank setup`, which shows the upgrade plan. Otherwise "
+    "`tallystick books migrate --config BOOKS.toml --gateway ISO.toml` shows it. When your hub is "
+    "certified, set these lines above the first table of this file:"
+)
 
 
 def find_missing_switches(config: "IsoConfig") -> list[str]:
@@ -51,9 +61,7 @@ def find_switch_errors(config: "IsoConfig") -> list[str]:
     lines = [
         f"{', '.join(missing)} must be true, which changes what your payment hub receives:",
         *(f"  {name}: {SWITCH_EFFECTS[name]}" for name in missing),
-        "With a bank.toml, run `tallystick bank setup`, which shows the upgrade plan. Otherwise "
-        "`tallystick books migrate --config BOOKS.toml` shows it. When your hub is certified, set "
-        "these lines above the first table of this file:",
+        _REMEDY,
         *(f"  {name} = true" for name in missing),
     ]
     return ["\n".join(lines)]

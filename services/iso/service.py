@@ -6,12 +6,10 @@ import ctypes
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
 
-from aiohttp import web
 from prometheus_client import CollectorRegistry
 
 from tallystick.common.address import HostPort
@@ -20,8 +18,6 @@ from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
-from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.server.http.error_responses import problem
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.metrics import RequestMetrics
 from tallystick.server.http.middleware import MiddlewareDependencies
@@ -74,17 +70,17 @@ from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment.peer_backlog import PeerBacklog
 from tallystick.services.iso.payment.pending_watch import PendingWatch
 from tallystick.services.iso.payment.routing import DirectoryRouter
+from tallystick.services.iso.protocol_level import start_level_wait
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.legacy_output import take_over_output
 from tallystick.services.iso.reports.message_lookup import StoredMessages
 from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.services.iso.reports.outbox import NotificationOutbox
 from tallystick.services.iso.screening.screener import MessageScreening, start_screening
-from tallystick.services.iso.store.compression_switch import CompressionSwitch
 from tallystick.services.iso.store.limit_usage import store_limits
 from tallystick.services.iso.store.message_index import MessageIndexer
 from tallystick.services.iso.store.own_accounts import OwnAccounts
-from tallystick.services.iso.store.store_setup import prepare_store, require_upgraded_services
+from tallystick.services.iso.store.store_setup import prepare_store
 from tallystick.services.iso.worker import CLAIM_MS, GatewayWorker, WorkerDependencies
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.runtime.books_config import BooksConfig
@@ -132,8 +128,7 @@ async def _serve(config: IsoConfig, source: Path, on_ready: Callable[[str], None
     async with open_gateway(config, source) as gateway:
         address = ""
         await gateway.monitor.check_startup_credentials()
-        if gateway.directory is not None:
-            await gateway.directory.start()
+        await gateway.directory.start()
         if config.listen:
             listen = HostPort.parse(config.listen)
             port = await gateway.server.start(listen.host, listen.port)
@@ -155,8 +150,6 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         genesis = wallet.network.genesis
         await check_migration_allowed(database, settings.migrate_at_start)
         await write_when_reachable(database, prepare_store, vault, genesis)
-        if config.safe_refunds:
-            await database.write_durably(require_upgraded_services)
         books = Books(database, genesis)
         writer = _build_responding_bank(config)
         zone = load_time_zone(settings.time_zone)
@@ -183,22 +176,22 @@ async def _assemble_gateway(
     books, bank, writer = reporter.books, reporter.bank, reporter.by
     database = books.database
     outbox = Outbox(database, unix_ms, config.folder if config.deliver_to == "folder" else None)
-    screening = await start_screening(database, vault, bank, config.hold_back_hits)
+    screening = await start_screening(database, vault, bank)
     await (witness := RestoreWitness(database, vault, config.folder / ".witness")).start()
     ProcessMetrics(registry := CollectorRegistry())
     metrics, gate = GatewayMetrics(registry, database, unix_ms), screening.gate
     offers = ReceivedOffers(database, vault, bank, outbox, gate, metrics, unix_ms, config.instant)
-    interbank = await _connect_to_peers(stack, config, settings, reporter, offers)
+    configured = frozenset({wallet.account, *map(bytes.fromhex, config.former_accounts or ())})
+    own_accounts = OwnAccounts(bank, configured)
+    interbank = await _connect_to_peers(stack, config, settings, reporter, offers, own_accounts)
     pain_002 = config.order_status == "pain.002"
-    responses = GatewayResponses(
-        database, vault, writer, outbox, metrics, unix_ms, pain_002, config.safe_refunds
-    )
+    responses = GatewayResponses(database, vault, writer, outbox, metrics, unix_ms, pain_002)
     catch_up = partial(wait_for_ledger_height, books, wallet)
     screening.gate.follow_restores(witness, catch_up)
     routing = DirectoryRouter(
         books, vault, bank, unix_ms, writer.agent, config.bank_codes, catch_up
     )
-    _apply_incoming_settings(config, bank, wallet.account, interbank, routing)
+    routing.own_accounts = None if config.fund_customer_returns else own_accounts
     statuses = OfferStatuses(books, offers, writer)
     inquiries, processor = _build_message_handlers(
         config, wallet, vault, reporter, responses, interbank, screening, routing, statuses
@@ -208,21 +201,23 @@ async def _assemble_gateway(
     inbox, instant_inbox = _build_inboxes(config, intakes, responses, worker)
     intake, instant_intake = intakes
     components = bank, database, intake, inbox, responses, worker, metrics, registry, outbox, vault
-    options = config.answer_s, config.token, inquiries.build_status_report, bool(config.hub_token)
-    api_parts = GatewayApiDependencies(*components, *options, instant_intake)
-    handler = _reject_interbank_request if interbank is None else interbank.receiver.handle
+    level = await start_level_wait(books, wallet)
+    options = config.answer_s, inquiries.build_status_report, bool(config.hub_token)
+    api_parts = GatewayApiDependencies(*components, level, *options, instant_intake)
     return RunningGateway(
         worker,
         inbox,
-        None if interbank is None else interbank.delivery,
+        interbank.delivery,
         await _start_notifier(config, reporter, wallet.account, outbox),
-        _build_server(settings, config, source, api_parts, books.genesis, handler),
+        _build_server(
+            settings, config, source, api_parts, books.genesis, interbank.receiver.handle
+        ),
         Monitor(database, wallet, worker, intake, unix_ms),
         inquiries.ledger.rules,
-        PendingWatch(books, wallet.account, worker.wake, unix_ms, processor.refunds),
+        PendingWatch(books, bank, wallet.account, worker.wake, unix_ms),
         await _start_message_search(config, reporter, vault, interbank),
         MessageIndexer(database, vault),
-        CompressionSwitch(books, vault),
+        level,
         OrderedReturns(reporter, vault, intake, worker.wake, unix_ms),
         outbox,
         Lease(database, "iso") if _is_shared(database) else None,
@@ -232,7 +227,7 @@ async def _assemble_gateway(
         statuses,
         instant_inbox,
         inquiries.pages,
-        DirectoryWatch(config, books, wallet, vault, bank, metrics) if config.directory else None,
+        DirectoryWatch(config, books, wallet, vault, bank, metrics),
     )
 
 
@@ -242,39 +237,23 @@ async def _connect_to_peers(
     settings: BooksConfig,
     reporter: Reporter,
     offers: ReceivedOffers,
-) -> InterbankComponents | None:
-    if not config.hand_over:
-        return None
+    own_accounts: OwnAccounts,
+) -> InterbankComponents:
     files, vault = GatewayFiles(config.card, config.card_keys), offers.vault
-    directory = partial(find_known_accounts, vault, reporter.bank, config.directory)
-    return await stack.enter_async_context(
-        open_interbank(files, settings, reporter.books, vault, reporter.by, directory, offers)
+    books, directory = reporter.books, partial(find_known_accounts, vault, reporter.bank)
+    interbank = await stack.enter_async_context(
+        open_interbank(files, settings, books, vault, reporter.by, directory, offers, own_accounts)
     )
-
-
-def _apply_incoming_settings(
-    config: IsoConfig,
-    bank: int,
-    account: bytes,
-    interbank: InterbankComponents | None,
-    routing: DirectoryRouter,
-) -> None:
-    """Configure how other banks' payments are checked, delivered and returned."""
-    configured = frozenset({account, *map(bytes.fromhex, config.former_accounts or ())})
-    own_accounts = OwnAccounts(bank, configured) if config.safe_refunds else None
-    routing.own_accounts = None if config.fund_customer_returns else own_accounts
-    if interbank is not None:
-        interbank.delivery.own_accounts = own_accounts
-        interbank.receiver.requires_structured_addresses = config.structured_addresses
-        interbank.receiver.set_withdrawal_bic(config.withdrawal_bic)
+    interbank.receiver.requires_structured_addresses = config.structured_addresses
+    interbank.receiver.set_withdrawal_bic(config.withdrawal_bic)
+    return interbank
 
 
 async def _start_message_search(
-    config: IsoConfig, reporter: Reporter, vault: Vault, interbank: InterbankComponents | None
+    config: IsoConfig, reporter: Reporter, vault: Vault, interbank: InterbankComponents
 ) -> LostMessages:
-    sender = None if interbank is None else interbank.requester
     settings = config.message_grace_s, config.banks_without_messages
-    search = LostMessages(reporter.books, vault, sender, reporter.bank, *settings)
+    search = LostMessages(reporter.books, vault, interbank.requester, reporter.bank, *settings)
     with suppress(OperationalError, Refused):  # its first pass tries again
         await search.start()
     return search
@@ -291,7 +270,7 @@ def _build_message_handlers(
     vault: Vault,
     reporter: Reporter,
     responses: GatewayResponses,
-    interbank: InterbankComponents | None,
+    interbank: InterbankComponents,
     screening: MessageScreening,
     routing: DirectoryRouter,
     incoming: OfferStatuses,
@@ -301,14 +280,12 @@ def _build_message_handlers(
     bank = reporter.bank
     writer = reporter.by
     zone = reporter.zone
-    sender, offers = (interbank.sender, interbank.offer_sender) if interbank else (None, None)
-    instant = InstantPayments(config.instant, offers, responses.metrics)
+    sender = interbank.sender
+    instant = InstantPayments(config.instant, interbank.offer_sender, responses.metrics)
     ledger = build_ledger_components(config, wallet, reporter, vault, instant)
     responses.metrics.postponing.set_function(ledger.capacity.is_full)
     give_up_ms = config.give_up_s * 1_000
-    refunds = None
-    if config.safe_refunds:
-        refunds = build_refund_gate(wallet, screening, books, vault, bank)
+    refunds = build_refund_gate(wallet, screening, books, vault, bank)
     processor = PaymentProcessor(
         ledger, books.database, routing, sender, bank, writer, zone, give_up_ms, screening, refunds
     )
@@ -330,9 +307,17 @@ def _build_worker(
     )
     shared_account = ledger.wallet.account if _is_shared(database) else None
     parts = WorkerDependencies(
-        database, vault, processor, attempts, responses, inquiries, unix_ms, shared_account
+        database,
+        vault,
+        processor,
+        attempts,
+        processor.refunds,
+        responses,
+        inquiries,
+        unix_ms,
+        shared_account,
+        has_urgent_lane=config.instant,
     )
-    parts = replace(parts, has_urgent_lane=config.instant, refunds=processor.refunds)
     return GatewayWorker(parts, config.open_after_s * 1_000, config.answer_s)
 
 
@@ -346,9 +331,9 @@ async def _start_intakes(
     """Return the ordinary intake, and that for instant payments if they are enabled."""
     ledger, database = inquiries.ledger, offers.database
     account = ledger.wallet.account if _is_shared(database) else None
-    validator = FileValidator(config.safe_refunds, processor.should_accept_early)
+    validator = FileValidator(processor.should_accept_early)
     validator.file_checks.append(ledger.transactions.find_undeclared)
-    if config.safe_refunds and config.instant:
+    if config.instant:
         validator.file_checks.append(check_answers)
     if config.structured_addresses:
         validator.find_address_error = partial(find_address_error, ledger.before, database)
@@ -384,7 +369,6 @@ def _build_responding_bank(config: IsoConfig) -> RespondingBank:
         config.clearing_system or None,
         config.member_id or None,
         config.name or None,
-        quotes_instant_payments=config.safe_refunds,
     )
 
 
@@ -425,10 +409,3 @@ def _build_server(
     )
     context = credentials.create_tls_context(books.tls_certificate, books.tls_key)
     return ApiServer(make_iso_app(parts, middleware, interbank_handler), context)
-
-
-async def _reject_interbank_request(_: web.Request) -> web.Response:
-    return problem(
-        RejectReason.NOT_READY,
-        "This gateway does not exchange messages with other banks' gateways.",
-    )

@@ -88,6 +88,7 @@ class WorkerDependencies:
     vault: Vault
     processor: PaymentProcessor
     attempts: PaymentAttempts
+    refunds: RefundGate
     answers: GatewayResponses
     inquiries: InquiryResponder
     now_ms: Callable[[], int]
@@ -95,7 +96,6 @@ class WorkerDependencies:
     """The paying account, if other instances may use the same store."""
     has_urgent_lane: bool = False
     """Whether instant payments and the answers to offers bypass all other messages."""
-    refunds: RefundGate | None = None
 
 
 class GatewayWorker:
@@ -403,8 +403,7 @@ class GatewayWorker:
         parts = self._parts
         result = await parts.attempts.assign(payments, rejections)
         rejected = [(row, message) for row, message in payments if row.number in result.rejections]
-        screened = await parts.processor.screen_rejected(rejected, result.rejections)
-        statuses = screened if parts.refunds else result.rejections
+        statuses = await parts.refunds.screen_rejected(rejected, result.rejections)
         numbers = [row.number for row, _ in payments]
         await parts.database.write(message_store.reschedule, numbers, parts.now_ms() + RECHECK_MS)
         await self._send_outcomes(
@@ -425,7 +424,7 @@ class GatewayWorker:
         if final := [item for item in updates if item[2].is_final]:
             await parts.answers.send_final_statuses(final)
             self._release_messages({row.number for row, _, _ in final})
-        if parts.refunds and (blocked := [item for item in updates if item[2].status == BLOCKED]):
+        if blocked := [item for item in updates if item[2].status == BLOCKED]:
             await parts.answers.send_blocked_statuses(blocked)
             rows, now_ms = [row for row, _, _ in blocked], parts.now_ms()
             is_new = any(now_ms - row.came_ms < URGENT_MS for row in rows)

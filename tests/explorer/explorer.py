@@ -152,7 +152,7 @@ class Exploration:
                     self._echo_complaint(node)
 
     def _echo_complaint(self, node: NodeId) -> None:
-        """Let a validator that has complained leave its view alone, as release 0.5.0 does. Safety
+        """Let a validator that has complained leave its view alone, as it can after a restart. Safety
         must not depend on who has really complained.
         """
         view = self.cluster.members[node].engine._state.complaints.get(node)

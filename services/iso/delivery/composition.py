@@ -30,6 +30,7 @@ from tallystick.services.iso.delivery.received_offers import ReceivedOffers
 from tallystick.services.iso.delivery.receiver import EnvelopeReceiver
 from tallystick.services.iso.delivery.root_keys import LedgerRootKeys
 from tallystick.services.iso.delivery.sender import InterbankSender
+from tallystick.services.iso.store.own_accounts import OwnAccounts
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.runtime.books_config import BooksConfig
 from tallystick.services.runtime.token_file import TokenFile
@@ -93,6 +94,7 @@ async def open_interbank(
     writer: RespondingBank,
     directory: Directory,
     offers: ReceivedOffers,
+    own_accounts: OwnAccounts,
 ) -> AsyncIterator[InterbankComponents]:
     """Create the components that exchange messages with other banks' gateways, and close them on
     exit.
@@ -106,7 +108,7 @@ async def open_interbank(
     async with open_descriptor_store(config, books) as descriptors:
         sender = InterbankSender(local_gateway, descriptors, books.database, vault)
         delivery = InboundDelivery(
-            books, vault, offers.outbox, writer, _log_disputed_payment, offers.gate
+            books, vault, offers.outbox, writer, _log_disputed_payment, offers.gate, own_accounts
         )
         delivery.on_unapplied = offers.metrics.unapplied_offers.inc
         offer_sender = OfferSender(local_gateway, descriptors, books.database, vault)

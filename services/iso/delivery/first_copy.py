@@ -3,7 +3,7 @@
 After a restore, the message can have another `MsgId`, `CreDtTm` or settlement date. The receiver
 must keep its copy, because a signed payment may commit to it. Its rejection therefore names that
 copy's values, and the sender repeats the message with them. The values are in the rejection's text,
-so that earlier releases can still decode the response. Those texts are therefore part of the
+because gateways of 0.6.0 refuse new fields and read it there. Those texts are therefore part of the
 protocol (see the wire formats), and only this module reads them.
 """
 
@@ -19,7 +19,7 @@ _CONFLICTING_MESSAGE: Final = "a different message was already accepted for this
 _ALREADY_PAID: Final = "this payment has already been made"
 """Starts a rejection whose values may only confirm the message of an existing payment."""
 _NOT_PAID: Final = f"{_CONFLICTING_MESSAGE}; it has not been paid"
-"""Release 0.5.0 sends the first part alone, even if the other message was paid."""
+"""Without values, only this exact text says that the other message is unpaid."""
 _HEADER: Final = re.compile(r"<GrpHdr><MsgId>([^<]*)</MsgId><CreDtTm>([^<]*)</CreDtTm>")
 _DATE: Final = re.compile(r"(?<=<IntrBkSttlmDt>)[^<]*")
 _TEXT: Final = 'the accepted copy has CreDtTm "{1}", IntrBkSttlmDt "{2}" and MsgId "{0}"'

@@ -34,8 +34,6 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
 from tallystick.services.compliance.screening.requests import (
-    ScreeningRequest,
-    add_requests,
     delete_requests,
 )
 from tallystick.services.database.cursor import LedgerPosition, decode_position
@@ -128,7 +126,6 @@ class _Batch(NamedTuple):
 
     deliverable: dict[Key, AnnouncedPayment | Notice]
     screened: ScreenedMessages
-    late_requests: dict[Key, ScreeningRequest]
     mismatches: list[SettledInboundPayment]
     disputed: list[Key]
     """The messages of `mismatches` whose right payment has not settled."""
@@ -155,19 +152,20 @@ class InboundDelivery:
         writer: RespondingBank,
         on_dispute: Dispute,
         gate: DeliveryGate,
+        own_accounts: OwnAccounts,
         clock_ms: Callable[[], int] = unix_ms,
     ) -> None:
         """Set up the delivery of incoming messages to the bank's payment hub.
 
-        `writer` identifies this bank in the headers of delivered messages.
+        `writer` identifies this bank in the headers of delivered messages. A payment to an account
+        outside `own_accounts` is delivered as `credited`.
         """
         self._books = books
         self._vault = vault
         self._outbox = outbox
         for kind in INCOMING_KINDS:
             outbox.register(kind, self._offer_messages)
-        self.own_accounts: OwnAccounts | None = None
-        """If set, payments to any other account are delivered as `credited`."""
+        self._own_accounts = own_accounts
         self._writer = writer
         self._on_dispute = on_dispute
         self.on_unapplied: Callable[[], None] = lambda: None
@@ -249,7 +247,7 @@ class InboundDelivery:
             del matched[key]
         screened = self._gate.classify(snapshot, list(matched.values()))
         deliverable: dict[Key, AnnouncedPayment | Notice] = {
-            item.row.key: item.payment for item in screened.clear + screened.exempt
+            item.row.key: item.payment for item in screened.clear
         }
         for row, notice in zip(notices, messages[len(settled) :], strict=True):
             if notice is not None:
@@ -257,21 +255,18 @@ class InboundDelivery:
         early_recalls = find_early_recalls(connection, deliverable)
         for key in early_recalls:
             del deliverable[key]
-        requests = self._gate.build_late_requests(snapshot, screened.exempt, positions)
         has_backlog = sum(item.row.state is State.PENDING for item in settled) == DELIVERY_BATCH_MAX
         overdue = None
         if ledger_ms - self._last_cleanup_ms > CLEANUP_INTERVAL_MS and not has_backlog:
             overdue = _read_overdue_pending_keys(snapshot, ledger_ms - RETENTION_MARGIN_MS)
-        fields = deliverable, screened, requests, mismatches, disputed, ledger_ms, overdue
-        credited = self._select_credited_keys(snapshot, screened.clear + screened.exempt)
+        fields = deliverable, screened, mismatches, disputed, ledger_ms, overdue
+        credited = self._select_credited_keys(snapshot, screened.clear)
         return _Batch(*fields, unapplied, unanswered, early_recalls, credited)
 
     def _select_credited_keys(
         self, snapshot: ReadSnapshot, messages: list[InboundMessage]
     ) -> set[Key]:
-        if self.own_accounts is None:
-            return set()
-        customers = self.own_accounts.select_others(snapshot, (item.payee for _, item in messages))
+        customers = self._own_accounts.select_others(snapshot, (item.payee for _, item in messages))
         return {row.key for row, payment in messages if payment.payee in customers}
 
     async def _commit_batch(self, batch: _Batch) -> int:
@@ -299,7 +294,6 @@ class InboundDelivery:
         """
         messages = {key: item for key, item in batch.deliverable.items() if key in selection}
         clear = [item for item in batch.screened.clear if item.row.key in selection]
-        requests = batch.late_requests
         is_immediate = self._outbox.folder is not None
 
         def record_batch(connection: Connection) -> list[OutboxEntry]:
@@ -314,7 +308,6 @@ class InboundDelivery:
                 keep_requests(connection, clear)
             elif not self._gate.mark_delivered(connection, keys, clear):
                 return []
-            add_requests(connection, self._vault, [requests[key] for key in requests.keys() & keys])
             return [to_outbox_entry(key, kind) for key in keys]
 
         files = {
@@ -411,7 +404,7 @@ class InboundDelivery:
         withheld = [row.key for row in rows if row.state is State.WITHHELD]
         ids = (to_outbox_entry(key, kind).id for key in withheld for kind in INCOMING_KINDS)
         delete_entries(connection, ids)
-        allowed = {message.row.key for message in screened.clear + screened.exempt}
+        allowed = {message.row.key for message in screened.clear}
         allowed |= {key for key, message in messages.items() if isinstance(message, Notice)}
         offered = {key for key in allowed if states.get(key) is State.QUEUED}
         return offered if self._gate.mark_delivered(connection, offered, screened.clear) else set()
@@ -421,7 +414,7 @@ class InboundDelivery:
         header = header_from_wire(message.head, message.name)
         now = datetime.fromtimestamp(now_ms / 1000, UTC)
         document = message.document
-        if isinstance(message, Notice):  # earlier releases send a recall of several payments whole
+        if isinstance(message, Notice):  # a recall that 0.4.0 first sent names all its payments
             document = narrow_recall(document, message.about) or document
         return build_forwarded_file(
             self._writer, document, header, now, response_message_id(key.raw, "got")
@@ -511,7 +504,7 @@ def _select_settled_payments(
 
 def _read_overdue_pending_keys(snapshot: ReadSnapshot, before_ms: int) -> list[Key]:
     """Return the messages whose announced deadline has passed, but whose payment is still held or
-    queued. A payment that was signed after a protocol upgrade can outlast its announcement.
+    queued. One that was announced below protocol level 6 can outlast its announcement.
     """
     waits = snapshot.tables.waits.c
     pending = select(waits.request).where(waits.ended.is_(None), waits.request.is_not(None))

@@ -21,7 +21,7 @@ import structlog
 from sqlalchemy import Connection, delete, insert, select, update
 
 from tallystick.common.clock import unix_ms
-from tallystick.common.errors import OperationalError, require_present
+from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.errors import Refused
 from tallystick.services.compliance.cases.credit_legs import (
@@ -98,7 +98,7 @@ class LostMessages:
         self,
         books: Books,
         vault: Vault,
-        sender: InterbankSender | None,
+        sender: InterbankSender,
         bank: int,
         grace_s: int,
         exempt_names: Sequence[str] = (),
@@ -195,7 +195,7 @@ class LostMessages:
         hit_ids, unresolved = await books.run_query(self._check_open_hits)
         if hit_ids:
             await books.database.write_durably(self._clear_open_hits, hit_ids)
-        if self._sender and now_ms - self._retried_ms >= CASE_RETRY_MS:
+        if now_ms - self._retried_ms >= CASE_RETRY_MS:
             self._retried_ms, ids = now_ms, defaultdict[int, set[bytes]](set)
             for leg in unresolved - self._missing.keys():
                 ids[leg.payer_bank].add(leg.id)
@@ -204,10 +204,8 @@ class LostMessages:
     async def _request(self, bank: int, legs: Sequence[CreditLeg], now_ms: int) -> None:
         """Ask one bank for messages, and stop asking for those that have arrived or never will."""
         keys = list({derive_received_key(leg) for leg in legs})
-        sender = require_present(self._sender, "only a gateway with `hand_over` requests messages")
-        replies = dict(
-            zip(keys, await sender.request_resend(bank, [key.id for key in keys]), strict=True)
-        )
+        ids = [key.id for key in keys]
+        replies = dict(zip(keys, await self._sender.request_resend(bank, ids), strict=True))
         arrived = await self._books.database.read(_find_stored_keys, keys)
         for leg in legs:
             message, reply = self._missing[leg], replies[derive_received_key(leg)]
@@ -233,7 +231,7 @@ class LostMessages:
         legs, last, has_more = read_credit_page(snapshot, self._bank, after)
         if not (legs := select_without_message(snapshot, self._vault, legs)):
             return {}, last, has_more
-        peers = set(snapshot.connection.scalars(select(HUB_CARDS.c.bank)) if self._sender else ())
+        peers = set(snapshot.connection.scalars(select(HUB_CARDS.c.bank)))
         offers = fetch_offers(snapshot.connection, map(derive_received_key, legs))
         decided = {key for key, offer in offers.items() if not offer.is_unanswered}
         lost = {leg for leg in legs if leg.commitment and derive_received_key(leg) not in decided}

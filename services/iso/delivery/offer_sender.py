@@ -138,13 +138,9 @@ def _to_final_result(reply: Row | DeliveryFailure) -> Row | DeliveryFailure:
         return reply
     if reply.kind in (ReplyKind.OFFER_STORED, ReplyKind.OFFER_DEFERRED):
         verdict = instant_terms.NO_ANSWER
-    elif reply.kind is ReplyKind.OFFERS_UNSUPPORTED:
-        verdict = instant_terms.NOT_SUPPORTED
-    elif reply.is_final:
+        return DeliveryFailure(verdict.reason or "", verdict.text or "")
+    if reply.is_final:
         code = instant_terms.normalize_refusal_code(reply.code)
         return DeliveryFailure(code, reply.message, is_reply=reply.is_reply)
-    else:
-        text = f"The payee's bank could not be reached: {reply.message}"
-        return DeliveryFailure(BANK_UNREACHABLE, text)
-    is_reply = verdict is instant_terms.NOT_SUPPORTED
-    return DeliveryFailure(verdict.reason or "", verdict.text or "", is_reply=is_reply)
+    text = f"The payee's bank could not be reached: {reply.message}"
+    return DeliveryFailure(BANK_UNREACHABLE, text)

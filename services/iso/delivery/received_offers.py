@@ -22,7 +22,6 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import CustomerTransfer, PaymentIds, StatusReport
 from tallystick.services.compliance.cases.credit_legs import read_credit_legs
 from tallystick.services.compliance.restores.reopening import read_restored_ms
-from tallystick.services.compliance.screening.hits import holds_back_hits
 from tallystick.services.compliance.screening.lists import read_current_digest
 from tallystick.services.compliance.screening.requests import add_requests
 from tallystick.services.database.read_snapshot import ReadSnapshot
@@ -207,7 +206,7 @@ class ReceivedOffers:
 
     def _select_screened(self, connection: Connection, rows: list[Row]) -> list[Row]:
         """Return the messages that no longer await a screening result, whatever it is."""
-        if not (rows and holds_back_hits(connection, self.bank)):
+        if not rows:
             return rows
         digest = read_current_digest(connection, self.bank)
         query = select(REQUESTS.c.commitment).filter_by(is_screened=True, lists=digest)

@@ -21,8 +21,6 @@ from tallystick.services.iso.delivery.corruption_notice import build_corruption_
 from tallystick.services.iso.delivery.outbox import Contents, Outbox
 from tallystick.services.iso.delivery.status_documents import StatusDocuments
 from tallystick.services.iso.messages.file_rejection import (
-    INVALID_FILE,
-    NOT_ACCEPTED_REASON,
     FileRejection,
 )
 from tallystick.services.iso.messages.message_ids import get_uetr, response_message_id
@@ -82,10 +80,9 @@ class GatewayResponses:
         metrics: GatewayMetrics,
         now_ms: Callable[[], int],
         pain_002: bool = False,
-        safe_refunds: bool = False,
     ) -> None:
-        """Set up the responses of one gateway. `StatusDocuments` describes the two settings."""
-        self.documents = StatusDocuments(writer, pain_002, safe_refunds)
+        """Set up the responses of one gateway. `StatusDocuments` describes `pain_002`."""
+        self.documents = StatusDocuments(writer, pain_002)
         self._database = database
         self._vault = vault
         self._writer = writer
@@ -371,35 +368,26 @@ class GatewayResponses:
     async def reject_file(
         self, rejection: FileRejection, name: str, in_folder: bool = True, start: bytes = b""
     ) -> bytes:
-        """Create and return the rejection of a whole file. `name` is the sender's name for the
+        """Create and return the admi.002 for a whole file. `name` is the sender's name for the
         file, and `start` is the beginning of its content.
+
+        A pain.002 would give the file the status RJCT, although it may repeat settled orders.
         """
         self.metrics.refused_files.inc()
         message_id = response_message_id(
             f"{name}\n{rejection.sentence}".encode(errors="replace"), "file"
         )
         header = None if rejection.message is None else rejection.message.header
-        reference = rejection.reference or name
-        writer = self._writer
-        now = self._now()
-        # A pain.002 would give the file the status RJCT, although it may repeat settled orders.
-        orders = None if self.documents.safe_refunds else rejection.message
-        if orders is not None and self.documents.should_use_pain_002(orders):
-            reason = INVALID_FILE if rejection.reason == NOT_ACCEPTED_REASON else rejection.reason
-            content = status_writer.build_initiation_rejection(
-                writer, orders, reason, rejection.sentence, now, message_id
-            )
-        else:
-            content = status_writer.build_rejection_file(
-                writer,
-                reference,
-                rejection.reason,
-                rejection.sentence,
-                rejection.place,
-                now,
-                message_id,
-                header,
-            )
+        content = status_writer.build_rejection_file(
+            self._writer,
+            rejection.reference or name,
+            rejection.reason,
+            rejection.sentence,
+            rejection.place,
+            self._now(),
+            message_id,
+            header,
+        )
         log_file_rejection(rejection.reason, message_id, start)
         if in_folder:
             await self.publish_unstored({message_id: content})

@@ -105,7 +105,7 @@ class LedgerRootKeys:
             reported = await self._wallet.badges.fetch_keys(bank)
         except WalletError as error:
             raise OperationalError(
-                f"cannot read the keys of bank {bank} from the ledger: {error.sentence}"
+                f"cannot read the keys of bank {bank} from the ledger: {error.message}"
             ) from None
         keys = RootKeys(tuple(sorted(reported.keys)), reported.threshold)
         read_s, cached_keys = self._cache.get(bank, (started_s, keys))
@@ -118,5 +118,5 @@ class LedgerRootKeys:
         try:
             return await self._wallet.learn_banks()
         except WalletError as error:
-            message = f"cannot read the list of banks from the ledger: {error.sentence}"
+            message = f"cannot read the list of banks from the ledger: {error.message}"
             raise OperationalError(message) from None

@@ -35,7 +35,6 @@ class StatusDocuments:
     writer: RespondingBank
     prefers_pain_002: bool = False
     """Whether a pain.001 gets a pain.002. Version 03 always does."""
-    safe_refunds: bool = False
 
     def build_response(
         self, key: bytes, message: Message, verdict: Verdict, now: datetime, message_id: str
@@ -44,12 +43,12 @@ class StatusDocuments:
         is_conflict = verdict.reason == DUPLICATE_UETR and verdict is not DATE_NOT_LATER
         if is_conflict and isinstance(message.content, Return):
             verdict = replace(verdict, text=SECOND_RETURN_TEXT)
-        if self.is_refusal(verdict):
+        if refuses_only_message(verdict):
             return self._build_refusal(message, verdict, now, message_id)
         uetr = parsed.uetr if message.order and (parsed := parse_uetr_id(key)) else None
         status = status_writer.Status(verdict.status, verdict.reason, verdict.text)
         # Hubs forward a pain.002 to the customer, who must not learn of a block.
-        if self.should_use_pain_002(message) and verdict.status != BLOCKED:
+        if self._should_use_pain_002(message) and verdict.status != BLOCKED:
             return status_writer.build_order_status_report(
                 self.writer,
                 message,
@@ -74,19 +73,14 @@ class StatusDocuments:
             originator=verdict.originator,
         )
 
-    def is_refusal(self, verdict: Verdict) -> bool:
-        """Return whether a message gets an admi.002 in place of this status."""
-        return self.safe_refunds and refuses_only_message(verdict)
-
-    def should_use_pain_002(self, message: Message) -> bool:
+    def _should_use_pain_002(self, message: Message) -> bool:
         name = message.name
         return name == PAIN_001_2009 or (self.prefers_pain_002 and name.startswith("pain.001"))
 
     def conceal_block(self, report: bytes, uetr: str, now: datetime) -> bytes:
         """Return a report for a reader other than the hub, to whom BLCK and PDNG look the same."""
         status = status_writer.parse_status(report)
-        concealed = (BLOCKED, PENDING) if self.safe_refunds else (BLOCKED,)
-        if status is None or status.status not in concealed:
+        if status is None or status.status not in (BLOCKED, PENDING):
             return report
         request = build_status_request(uetr, now)
         message_id = response_message_id(uetr.encode(), PENDING)

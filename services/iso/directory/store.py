@@ -84,14 +84,10 @@ def write_directory(
 
 
 def find_known_accounts(
-    vault: Vault,
-    bank: int,
-    uses_directory: bool,
-    snapshot: ReadSnapshot,
-    identifiers: Collection[str],
+    vault: Vault, bank: int, snapshot: ReadSnapshot, identifiers: Collection[str]
 ) -> dict[str, AccountId]:
     """Return the accounts against which the identifiers in an incoming payment are checked."""
-    owners = _find_bic_owners(snapshot, identifiers) if uses_directory else {}
+    owners = _find_bic_owners(snapshot, identifiers)
     return owners | payee_directory.find_accounts(snapshot.connection, vault, bank, identifiers)
 
 

@@ -38,7 +38,7 @@ async def business_days(
     except WalletError as error:
         if isinstance(error, Denied) and not is_invalid_token(error):
             return [_NOT_READABLE]
-        raise OperationalError(f"cannot read the list of assets: {error.sentence}") from None
+        raise OperationalError(f"cannot read the list of assets: {error.message}") from None
     currencies = sorted(
         code for code in wallet.terms.exponents if len(code) == 3 and not find_currency_error(code)
     )

@@ -21,7 +21,7 @@ def build_inquiry_handler(
     ledger: Ledger,
     processor: PaymentProcessor,
     responses: GatewayResponses,
-    sender: NoticeSender | None,
+    sender: NoticeSender,
     incoming: OfferStatuses,
 ) -> InquiryHandler:
     """Return the handler, and have `responses` confirm stored statuses before it repeats them."""
@@ -36,8 +36,8 @@ def build_inquiry_handler(
         return PaymentFinder(reads, ledger.transactions.forms)
 
     received = ReceivedStatuses(vault, bank, writer.agent)
-    finder, gate = create_finder(), processor.refunds
-    refunds = None if gate is None else RefundStatuses(finder, gate, ledger.refusals)
+    finder = create_finder()
+    refunds = RefundStatuses(finder, processor.refunds, ledger.refusals)
     requested = RequestedStatuses(books, finder, received, incoming, refunds)
     return InquiryHandler(
         vault,

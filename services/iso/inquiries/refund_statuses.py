@@ -1,4 +1,4 @@
-"""Makes the answer to a status request one on which a hub can act, under `safe_refunds`.
+"""Makes the answer to a status request one on which a hub can act.
 
 `PaymentFinder` can end at a refused message (AM05, AG03), or at a rejection that the ledger has and
 the store lacks. The first is no status, and the second has not passed the `RefundGate`.

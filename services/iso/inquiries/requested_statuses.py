@@ -59,11 +59,11 @@ class RequestedStatuses:
     finder: PaymentFinder
     received: ReceivedStatuses
     offers: OfferStatuses
-    refunds: RefundStatuses | None = None
+    refunds: RefundStatuses
 
     async def find_payment(self, original: Original) -> FoundPayment | None:
         """Return an outgoing payment, with the status to report for it."""
-        return await (self.refunds or self.finder).find(original)
+        return await self.refunds.find(original)
 
     async def find(self, requests: Sequence[AskedPayment]) -> dict[AskedPayment, RequestedStatus]:
         """Return the answer for each of any number of payments."""

@@ -75,7 +75,6 @@ from tallystick.services.iso.status.refunds import needs_cover
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import Key, Side, existing_keys
 from tallystick.services.personal_data.vault import Vault
-from tallystick.services.sql.session_monitor import FEATURE_LEVEL_0_5, is_earlier_release_connected
 
 RECOVERY_MS: Final = 3_600_000
 """How long a recall waits for the payee's bank to recover the message of its payment."""
@@ -131,7 +130,7 @@ class InquiryHandler:
     finder: PaymentFinder
     reporter: Reporter
     ledger: Ledger
-    notice_sender: NoticeSender | None
+    notice_sender: NoticeSender
     responder: RespondingBank
     account: bytes
     """The ledger account that the gateway pays from."""
@@ -197,9 +196,7 @@ class InquiryHandler:
         outbound = await reporter.books.run_query(
             build_response_notices, self.vault, reporter.bank, row.key, message, resolution
         )
-        if self.notice_sender is None:
-            error = "This gateway does not forward messages to other banks (hand_over is false)."
-        elif isinstance(outbound, str):
+        if isinstance(outbound, str):
             error = outbound
         elif failures := list(filter(None, await self.notice_sender.tell(*outbound))):
             if not all(failure.is_final for failure in failures):
@@ -415,9 +412,6 @@ class InquiryHandler:
             return Resolution(
                 "RJCR", "NARR", "The payee's account is at this bank. Contact the payee directly."
             )
-        if self.notice_sender is None:
-            text = "This gateway does not forward recalls. Contact the payee's bank directly."
-            return Resolution("RJCR", "NARR", text)
         if bank is None and (gap := await books.run_query(describe_gap, self.reporter.bank)):
             return Resolution("PDCR", None, gap)
         if bank is not None:
@@ -443,16 +437,15 @@ class InquiryHandler:
         self, bank: int, whole: OutboundNotice, part: Message
     ) -> OutboundNotice:
         """Return the notice for one payment of a recall. A bank recognizes a repeat only by its id,
-        so the recall stays whole if release 0.4.0 has sent it that way, or still may.
+        so the recall stays whole if the store shows that release 0.4.0 has sent it that way.
         """
         if part is whole.message:
             return whole
         read = self.reporter.books.database.read
         part_id = sha256(whole.notice + part.canonical).digest()
-        is_upgrading = await read(is_earlier_release_connected, FEATURE_LEVEL_0_5)
         keys = [Key(Side.SENT, bank, id_) for id_ in (whole.notice, part_id)]
         sent_ids = {key.id for key in await read(existing_keys, keys)}
-        if part_id not in sent_ids and (is_upgrading or whole.notice in sent_ids):
+        if part_id not in sent_ids and whole.notice in sent_ids:
             return whole
         return OutboundNotice(part_id, whole.about, part)
 

@@ -8,13 +8,10 @@ from collections.abc import Sequence
 from datetime import date
 from typing import Final
 
-from sqlalchemy import Connection
-
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import AskedPayment
 from tallystick.network.proofs.uetr_ids import UetrId, derive_attempt_id, parse_uetr_id
 from tallystick.services.compliance.restores.reopening import read_restored_ms
-from tallystick.services.compliance.screening.hits import holds_back_hits
 from tallystick.services.iso.inquiries.payment_search import search_sent_payment
 from tallystick.services.iso.inquiries.stored_statuses import StoredStatuses
 from tallystick.services.iso.messages.execution_dates import value_date
@@ -34,7 +31,6 @@ from tallystick.services.iso.status.markers import Claim
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import SharedLookup
 from tallystick.services.iso.store.message_store import MessageRow
-from tallystick.services.iso.store.store_ownership import owner
 from tallystick.services.iso.store.unproven_messages import list_unpaid_messages
 from tallystick.services.iso.store.withheld_rejections import find_blocked_numbers
 from tallystick.services.personal_data.vault import Vault
@@ -69,9 +65,7 @@ class SharedReads:
 
     async def may_have_lost_hits(self) -> bool:
         """Return whether a restore may have lost an undecided hit."""
-        if self._processor.refunds:
-            return bool(await self._database.read(read_restored_ms))
-        return await self._database.read(_may_have_lost_hits)
+        return bool(await self._database.read(read_restored_ms))
 
     async def correct_duplicate(self, row: MessageRow) -> Verdict | None:
         """See `StoredStatuses.correct_duplicate`."""
@@ -119,11 +113,11 @@ class SharedReads:
         self, rows: Sequence[MessageRow]
     ) -> dict[MessageRow, Verdict | None]:
         """Return the statuses of the payments that are on the ledger or await approval."""
-        statuses: dict[MessageRow, Verdict | None] = {}
-        if self._processor.refunds:  # only the worker ends a block
-            blocked = await self._database.read(find_blocked_numbers, [row.number for row in rows])
-            statuses = {row: Verdict(BLOCKED) for row in rows if row.number in blocked}
-            rows = [row for row in rows if row.number not in blocked]
+        blocked = await self._database.read(find_blocked_numbers, [row.number for row in rows])
+        statuses: dict[MessageRow, Verdict | None] = {
+            row: Verdict(BLOCKED) for row in rows if row.number in blocked
+        }
+        rows = [row for row in rows if row.number not in blocked]  # only the worker ends a block
         messages = await self._decrypt_messages(rows)
         verdicts = await self._fetch_statuses(list(messages.items()))
         for row in rows:
@@ -158,10 +152,3 @@ class SharedReads:
             for row, message in messages.items()
             if is_payment_message(message)
         }
-
-
-def _may_have_lost_hits(connection: Connection) -> bool:
-    gateway = owner(connection)
-    return bool(
-        gateway and holds_back_hits(connection, gateway.bank) and read_restored_ms(connection)
-    )

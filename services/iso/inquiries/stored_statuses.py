@@ -130,8 +130,7 @@ class StoredStatuses:
                 log.error("a stored status differs from the ledger", payment=row.key.hex())
                 self.answers.metrics.damaged_records.inc()
             statuses.append(CheckedStatus((row, message), verdict, is_confirmed))
-        gate = self.processor.refunds
-        return await _apply_refund_rule(gate, statuses, responses) if gate else statuses
+        return await _apply_refund_rule(self.processor.refunds, statuses, responses)
 
     async def correct_duplicate(self, payment: PaymentWithRow, lookup: Lookup) -> Verdict | None:
         """Return a rejection if a message that no claim contests has an AM05 without a payment."""
@@ -152,7 +151,7 @@ class StoredStatuses:
         evidence = Evidence(lookup, is_resolved_as_paid=row.is_resolved_as_paid)
         if (verdict := correct_duplicate_status(evidence, uses)) is None:
             return None
-        return (await self.processor.withhold([payment], {row.number: verdict}))[row.number]
+        return (await self.processor.refunds.withhold([payment], {row.number: verdict}))[row.number]
 
     async def _look_up_derived_id(self, message: Message) -> Lookup:
         """Look up the message's form without a UETR, which needs a `TxId`."""
@@ -265,7 +264,7 @@ async def _apply_refund_rule(
     statuses: Sequence[CheckedStatus],
     responses: Mapping[int, list[tuple[str, bytes]]],
 ) -> list[CheckedStatus]:
-    """Correct the rejections that were stored before `safe_refunds`, or before a hit was known."""
+    """Correct the rejections that were stored without `safe_refunds`, or before a hit was known."""
     verdicts = {status.payment[0].number: status.verdict for status in statuses}
     verdicts = await gate.withhold((item.payment for item in statuses), verdicts, is_repeat=True)
     results = []

@@ -41,12 +41,10 @@ class _Error(NamedTuple):
 class FileValidator:
     """One bank's checks of incoming messages.
 
-    The checks of a payment know whether an error would reject it alone. If not, they must
-    accept a payment that may have been sent before.
+    A readable payment with an error is stored, so that it gets its own status. An error in a
+    return refuses the file instead, so its checks must accept one that may have been sent before.
     """
 
-    isolates_errors: bool = False
-    """Whether a readable payment with an error is stored, so that it gets its own status."""
     accepts_early: Callable[[Message, bool], Awaitable[bool]] | None = None
     """Decides on a future-dated payment."""
     find_address_error: Callable[[Message, bool], Awaitable[Fault | None]] | None = None
@@ -55,7 +53,7 @@ class FileValidator:
 
     def parse(self, chunks: Iterable[bytes]) -> Iterator[Message]:
         """Yield a file's messages, one for each payment. Raises `Unreadable`."""
-        messages = iter_messages(chunks, shapes=self._shapes, isolate_errors=self.isolates_errors)
+        messages = iter_messages(chunks, shapes=self._shapes, isolate_errors=True)
         return add_file_summaries(map(add_omitted_agents, messages))
 
     async def validate(self, messages: Sequence[Message], now: datetime) -> list[Message]:
@@ -65,7 +63,7 @@ class FileValidator:
         for message in messages:
             errors += [_Error(message, fault) for fault in message.faults]
             if is_payment_message(message) and len(errors) < FAULTS_MAX:
-                is_isolated = self.isolates_errors and can_reject_alone(message)
+                is_isolated = can_reject_alone(message)
                 error = await self._check_payment(message, now, is_isolated)
                 if error and is_isolated:
                     faults = (*message.payment_faults, error.fault)

@@ -8,7 +8,7 @@ compares them.
 from enum import Enum, auto
 from typing import Final
 
-from tallystick.services.iso.interbank.envelope import OFFER, RejectedMessage
+from tallystick.services.iso.interbank.envelope import RejectedMessage
 
 AWAITS_ANSWER: Final = "the offer is stored and awaits its answer"
 OFFER_DEFERRED: Final = "the offer is not stored; send it again"
@@ -19,8 +19,6 @@ class ReplyKind(Enum):
 
     OFFER_STORED = auto()
     OFFER_DEFERRED = auto()
-    OFFERS_UNSUPPORTED = auto()
-    """The gateway's release does not know offers."""
     OTHER = auto()
 
 
@@ -30,6 +28,4 @@ def decode_reply_kind(reply: RejectedMessage) -> ReplyKind:
         return ReplyKind.OFFER_STORED
     if reply.sentence == OFFER_DEFERRED:
         return ReplyKind.OFFER_DEFERRED
-    if reply.code == "FF01" and OFFER in reply.sentence:
-        return ReplyKind.OFFERS_UNSUPPORTED
     return ReplyKind.OTHER

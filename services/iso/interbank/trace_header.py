@@ -1,7 +1,7 @@
 """The HTTP header that passes the traces of an envelope's payments to another bank's gateway.
 
 Its items are `INDEX=TRACEPARENT`, by position in the batch. It is neither signed nor part of the
-envelope, so earlier releases ignore it.
+envelope, so it changes no wire format.
 """
 
 from collections.abc import Iterable

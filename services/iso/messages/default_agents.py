@@ -1,6 +1,6 @@
 """Writes the agents that a sender has left to their defaults, as a clearing system would.
 
-Other banks' gateways and hubs rely on them, and earlier releases refuse a message without them.
+Other banks' gateways and hubs rely on them, and receive them in every payment.
 """
 
 from dataclasses import replace

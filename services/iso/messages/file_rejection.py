@@ -7,8 +7,6 @@ from tallystick.network.iso20022.messages import Message
 
 NOT_ACCEPTED_REASON: Final = "NOT_TAKEN"
 """The reason that an admi.002 gives for an invalid file."""
-INVALID_FILE: Final = "FF01"
-"""The same reason in a pain.002, which uses the ISO 20022 code list."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,6 @@ from tallystick.network.iso20022.instant_fields import INSTANT, has_local_instru
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Return
 from tallystick.services.iso.messages.execution_dates import FUTURE_DATE
-from tallystick.services.iso.messages.file_rejection import INVALID_FILE
 from tallystick.services.iso.messages.payment_status import Verdict, gateway_rejection_status
 
 _REASON_BY_TAG: Final = {
@@ -22,6 +21,7 @@ _REASON_BY_TAG: Final = {
     "LclInstrm": "FF05",
 }
 """A malformed date makes its file unreadable, so an error in a date means that it is too early."""
+_OTHER_REASON: Final = "FF01"
 
 
 def can_reject_alone(payment: Message) -> bool:
@@ -40,7 +40,7 @@ def find_instant_order_error(payment: Message) -> Fault | None:
 def build_invalid_status(payment: Message) -> Verdict:
     """Return the rejection for a payment's errors. Its text quotes no account or name."""
     faults = payment.payment_faults
-    code = _REASON_BY_TAG.get(faults[0].element.rpartition("/")[2], INVALID_FILE)
+    code = _REASON_BY_TAG.get(faults[0].element.rpartition("/")[2], _OTHER_REASON)
     return gateway_rejection_status(code, " ".join(map(_describe_error, faults)))
 
 

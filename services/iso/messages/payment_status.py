@@ -109,12 +109,6 @@ _PENDING_TEXTS: Final[dict[RejectReason | None, str | None]] = {
     RejectReason.AWAITING_COUNTERPARTY: RejectReason.AWAITING_COUNTERPARTY.sentence,
 }
 """The explanation of each pending state other than a review."""
-NEEDS_SECOND_SIGNATURE: Final = Verdict(
-    REJECTED,
-    "AM14",
-    "The payment exceeds what the gateway's key may pay alone. Set request_approval in iso.toml, so "
-    "that such payments wait for a second person.",
-)
 AWAITS_APPROVAL: Final = Verdict(
     PENDING, None, "The payment awaits approval by a second person.", is_waiting=True
 )
@@ -174,7 +168,7 @@ _TEXTS: Final = {
 _REPORTED_AS: Final = {
     # The customer must not be able to tell a reviewer's decision from another control.
     RejectReason.DENIED: RejectReason.DECLINED,
-    # From level 7, a plain interbank payment gets this reason outside the business day.
+    # A plain interbank payment gets this reason outside the business day.
     RejectReason.NOT_PERMITTED: RejectReason.BUSINESS_DAY_CLOSED,
 }
 

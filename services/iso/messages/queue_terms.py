@@ -1,4 +1,4 @@
-"""Derives from a payment message how it may wait in the ledger's queue (protocol level 6): its
+"""Derives from a payment message how it may wait in the ledger's queue: its
 priority, its earliest and latest time, and which cut-off applies.
 
 The ledger enforces the terms and the cut-offs. This module is pure.

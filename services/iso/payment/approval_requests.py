@@ -83,15 +83,9 @@ class _Limits(NamedTuple):
 
 
 class PaymentApprovals:
-    """Requests, reads and closes the approvals of the gateway's payments.
+    """Requests, reads and closes the approvals of the gateway's payments."""
 
-    If `is_enabled` is false, no payment starts to wait, but those that already do are completed.
-    """
-
-    def __init__(
-        self, wallet: Wallet, database: Database, vault: Vault, bank: int, is_enabled: bool
-    ) -> None:
-        self.is_enabled = is_enabled
+    def __init__(self, wallet: Wallet, database: Database, vault: Vault, bank: int) -> None:
         self.validity_ms = approval_validity_ms(wallet.terms.max_validity_ms)
         self._wallet = wallet
         self._database = database
@@ -99,16 +93,13 @@ class PaymentApprovals:
         self._bank = bank
         self._limits: _Limits | None = None
 
-    async def list_by_id(self, ids: Collection[bytes]) -> list[StoredApproval]:
-        """Return the account's approvals with these ids, oldest first."""
-        account = self._wallet.account
-        return await self._database.read(load_approvals_by_id, self._vault, account, ids)
-
     async def load(self, ids: Collection[bytes]) -> dict[bytes, StoredApproval]:
         """Return the current approval of each of these payments that has one."""
+        account = self._wallet.account
+        approvals = await self._database.read(load_approvals_by_id, self._vault, account, ids)
         return {
             approval.transaction.id: approval
-            for approval in await self.list_by_id(ids)
+            for approval in approvals
             if approval.message and approval.steps[-1].action is not StepAction.OUTDATED
         }
 
@@ -117,7 +108,7 @@ class PaymentApprovals:
 
         If the limits cannot be read, none is selected, and the ledger refuses those that are large.
         """
-        if not (self.is_enabled and amounts):
+        if not amounts:
             return set()
         cached = self._limits
         is_recent = cached and self._wallet.now_ms() - cached.read_ms < LIMITS_CACHE_MS
@@ -152,8 +143,8 @@ class PaymentApprovals:
         messages = await asyncio.to_thread(interbank_store.decrypt_messages, self._vault, rows)
         return {sent.payment: sent for sent in messages if isinstance(sent, AnnouncedPayment)}
 
-    async def request(self, requests: Sequence[tuple[Signed, CommittedMessage | None]]) -> None:
-        """List transactions that have the gateway's signature for approval.
+    async def request(self, requests: Sequence[tuple[Signed, CommittedMessage]]) -> None:
+        """List payments that have the gateway's signature for approval.
 
         A payment is skipped if it has been erased, signed or listed in the meantime.
         """
@@ -183,9 +174,7 @@ class PaymentApprovals:
                 drafts_by_id.pop(stored.transaction.id, None)
         by_file: dict[int, list[StoredApproval]] = defaultdict(list)
         for id_, draft in drafts_by_id.items():
-            if draft.message is None:  # a cancellation
-                record_last_steps(connection, self._vault, [draft])
-            elif id_ in files:
+            if id_ in files:
                 by_file[files[id_]].append(draft)
         for file, payments in by_file.items():
             batch = _choose_batch(connection, file, len(payments))

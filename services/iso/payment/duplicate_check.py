@@ -211,20 +211,20 @@ class DuplicateCheck:
         try:
             candidate_ids = sorted(await self._find_candidates(ids, account))
         except WalletError as error:  # a request for each id would only add to an overload
-            return dict.fromkeys(ids, Unavailable(error.sentence))
+            return dict.fromkeys(ids, Unavailable(error.message))
         lookups: dict[bytes, Lookup] = dict.fromkeys(set(ids).difference(candidate_ids), Unused())
         for start in range(0, len(candidate_ids), CONCURRENT_LOOKUPS_MAX):
             batch = candidate_ids[start : start + CONCURRENT_LOOKUPS_MAX]
             results = await asyncio.gather(*(self._look_up_id(account, id_) for id_ in batch))
             for id_, result in zip(batch, results, strict=True):
                 if isinstance(result, WalletError):
-                    lookups[id_] = Unavailable(result.sentence)
+                    lookups[id_] = Unavailable(result.message)
                 else:
                     lookups[id_] = result
             outage = next((error for error in results if isinstance(error, Unreachable)), None)
             if outage:
                 remaining_ids = candidate_ids[start + CONCURRENT_LOOKUPS_MAX :]
-                return lookups | dict.fromkeys(remaining_ids, Unavailable(outage.sentence))
+                return lookups | dict.fromkeys(remaining_ids, Unavailable(outage.message))
         return lookups
 
     async def _find_candidates(self, ids: Sequence[bytes], account: AccountId) -> set[bytes]:
@@ -350,10 +350,10 @@ def _combine_with_remembered_use(indexed: Lookup, error: Archived) -> Lookup:
     """Return the lookup of an id whose block is pruned. The books may lack its last outcome."""
     use = error.use if isinstance(error, UsedBefore) else None
     if use is None or not (use.is_settled or use.has_failed):
-        return Unavailable(error.sentence) if isinstance(indexed, Unused) else indexed
+        return Unavailable(error.message) if isinstance(indexed, Unused) else indexed
     if is_settled_payment(indexed) or (use.has_failed and has_failed(indexed)):
         return indexed
-    return Remembered(use.is_settled, error.sentence)
+    return Remembered(use.is_settled, error.message)
 
 
 def _rank_lookup(lookup: Lookup) -> tuple[bool, ...]:

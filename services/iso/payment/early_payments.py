@@ -18,7 +18,6 @@ from tallystick.services.iso.messages.message_ids import (
 from tallystick.services.iso.messages.queue_terms import NOT_DUE
 from tallystick.services.iso.payment.amounts import get_currency
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
-from tallystick.services.iso.payment.network_rules import QUEUES_LEVEL
 from tallystick.services.iso.payment.payment_signer import PaymentSigner
 from tallystick.services.iso.status.comparison import get_id_status
 from tallystick.services.iso.status.lookups import Unknown, Unused
@@ -40,8 +39,6 @@ async def should_accept_early(
     """
     if signing.schedules_orders and message.name.startswith("pain.001"):
         return True
-    if (await signing.rules.get_capabilities()).level < QUEUES_LEVEL:
-        return False
     now_ms = signing.wallet.now_ms()
     terms = await signing.compute_terms(message, get_currency(message), now_ms)
     if terms is not NOT_DUE:

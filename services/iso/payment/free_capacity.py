@@ -11,13 +11,11 @@ from typing import Final, NamedTuple
 
 from sqlalchemy import ColumnElement, func, select
 
-from tallystick.contracts.protocol_levels import get_pooled_holds_max
 from tallystick.network.wire import bounds
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Priority
 from tallystick.services.database.queries.account_history import read_balances
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
-from tallystick.services.database.queries.protocol_upgrades import read_level
 from tallystick.services.database.queries.reserved_funds import reserves_funds_condition
 from tallystick.services.database.queries.restriction_lookup import sum_restrictions
 from tallystick.services.database.read_snapshot import ReadSnapshot
@@ -53,7 +51,7 @@ class FreeCapacity:
         queue, asset = payment.terms.queue, payment.amount.currency
         is_urgent = payment.approval or (queue and queue.priority > Priority.NORMAL)
         reserve = 0 if is_urgent else RESERVE
-        if payment.terms.may_hold and self.in_flight + reserve >= self.free_holds:
+        if self.in_flight + reserve >= self.free_holds:
             return False
         if queue is not None:
             # A payment that should settle immediately needs its place only while it is in flight.
@@ -117,9 +115,8 @@ def read_free_capacity(
 ) -> FreeCapacity:
     """Return the places that the books show as free, without the payments in flight."""
     connection, queued = snapshot.connection, snapshot.tables.queues.queued.c
-    holds_max = bounds.WAITING_MAX
-    if is_pooled := account in list_pooled_accounts(snapshot, bank):
-        holds_max = get_pooled_holds_max(read_level(snapshot))
+    is_pooled = account in list_pooled_accounts(snapshot, bank)
+    holds_max = bounds.POOLED_WAITING_MAX if is_pooled else bounds.WAITING_MAX
     headroom = FreeCapacity(holds_max - (counter or HoldCounter(account)).count_holds(snapshot))
     if is_pooled:  # Other accounts cannot queue.
         queues = select(queued.asset, func.count()).where(queued.bank == bank)

@@ -16,7 +16,6 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.iso.delivery.offer_sender import OfferSender
-from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tallystick.services.iso.messages import instant_terms
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.payment.answer_groups import Answers, AnswerSource
@@ -34,7 +33,7 @@ class InstantPayments:
     """One gateway's instant payments. Without `is_enabled`, they are paid like any other."""
 
     is_enabled: bool
-    sender: OfferSender | None
+    sender: OfferSender
     metrics: GatewayMetrics
 
     def is_instant(self, message: Message) -> bool:
@@ -73,10 +72,6 @@ class InstantPayments:
     async def offer(self, payer: bytes, payments: Sequence[RoutedPayment]) -> AnswerSource:
         """Offer payments to one bank, and yield each as soon as it has its answer."""
         by_id = {payment.row.key: payment for payment in payments}
-        if self.sender is None:
-            failure = DeliveryFailure("CNOR", "An instant payment requires hand_over = true.")
-            yield Answers(list(payments), dict.fromkeys(by_id, failure))
-            return
         outbound = [payment.to_outbound(payer, payment.message) for payment in payments]
         async with aclosing(self.sender.offer(payments[0].route.bank, outbound)) as answers:
             async for results in answers:

@@ -98,7 +98,7 @@ class LedgerStatus:
         routing: Routing,
         vault: Vault,
         bank: int,
-        deliver: Callable[[int, Sequence[RoutedPayment]], Awaitable[Sequence[object]]] | None,
+        deliver: Callable[[int, Sequence[RoutedPayment]], Awaitable[Sequence[object]]],
     ) -> None:
         self._wallet = wallet
         self._duplicate_check = duplicate_check
@@ -288,8 +288,6 @@ class LedgerStatus:
     async def _request_confirmations(
         self, payments: Sequence[RoutedPayment]
     ) -> list[tuple[RoutedPayment, Confirmation]]:
-        if self._deliver is None:
-            return [(payment, Confirmation.IMPOSSIBLE) for payment in payments]
         results, batches = [], defaultdict(list)
         counts = Counter[bytes]()  # a bank responds by id, so a batch must not have one twice
         for payment in payments:
@@ -345,7 +343,7 @@ class LedgerStatus:
                 await wallet.learn_assets()
             except WalletError as error:
                 raise OperationalError(
-                    f"cannot read the list of assets (currencies) from the ledger: {error.sentence}"
+                    f"cannot read the list of assets (currencies) from the ledger: {error.message}"
                 ) from None
             amounts = [
                 resolve_ledger_amount(message, wallet.terms.exponents) for message in messages

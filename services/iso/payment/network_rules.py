@@ -1,5 +1,5 @@
-"""Tracks the ledger state that determines how the gateway signs a payment: the protocol level,
-whether its account is a settlement account, and the currencies' calendars.
+"""Tracks the ledger state that determines how the gateway signs a payment: whether its account is a
+settlement account, and the currencies' calendars.
 
 A stale value cannot cause a second payment, because every form of a payment has the same id. A
 token that may submit but not read this state must not stop payments. No record leaves the gateway,
@@ -19,14 +19,6 @@ from tallystick.services.iso.identity import is_invalid_token
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Denied, WalletError
 
-HOLDS_LEVEL: Final = 3
-"""The first protocol level at which a payment can be held."""
-QUEUES_LEVEL: Final = 6
-"""The first protocol level with queues and business days."""
-BINDING_DAY_LEVEL: Final = 7
-"""The first protocol level that rejects a settlement account's plain interbank payments outside the
-business day and behind a queued payment with priority.
-"""
 REFRESH_S: Final = 15.0
 """The interval at which the state is read again."""
 
@@ -35,7 +27,6 @@ REFRESH_S: Final = 15.0
 class Capabilities:
     """What the ledger allows the gateway's account to do."""
 
-    level: int
     may_queue: bool
     is_role_unknown: bool = False
     """The token may not read whether the account is a settlement account."""
@@ -70,21 +61,18 @@ class NetworkRules:
         """
         known = await self.get_capabilities()
         is_plain = not (known.may_queue or known.is_role_unknown)
-        if is_plain and known.level >= BINDING_DAY_LEVEL and known.read_ms < now_ms:
+        if is_plain and known.read_ms < now_ms:
             return await self.refresh()
         return known
 
     async def refresh(self) -> Capabilities:
         """Read the capabilities from the nodes, and drop the cached calendars."""
-        level = 0 if self._capabilities is None else self._capabilities.level
         read_ms = self._wallet.now_ms()
         try:
-            if level < BINDING_DAY_LEVEL:
-                level = max(level, await self._fetch_level())
-            may_queue = level >= QUEUES_LEVEL and await self._is_settlement_account()
+            may_queue = await self._is_settlement_account()
         except WalletError as error:
-            raise OperationalError(f"cannot read the protocol level: {error.sentence}") from None
-        self._capabilities = Capabilities(level, bool(may_queue), may_queue is None, read_ms)
+            raise OperationalError(f"cannot read the bank's roles: {error.message}") from None
+        self._capabilities = Capabilities(bool(may_queue), may_queue is None, read_ms)
         self._calendars = {}
         return self._capabilities
 
@@ -93,8 +81,6 @@ class NetworkRules:
 
         A cached calendar is used only if it was read at `since_ms` or later.
         """
-        if (await self.get_capabilities()).level < QUEUES_LEVEL:
-            return NO_CALENDAR
         if asset in self._calendars and self._calendars[asset][0] >= since_ms:
             return self._calendars[asset][1]
         calendar = None
@@ -104,23 +90,10 @@ class NetworkRules:
             calendar = NO_CALENDAR if value is None else CALENDAR_RECORD.decode(value)
         except WalletError as error:
             if not _is_out_of_scope(error):
-                message = f"cannot read the {asset} calendar: {error.sentence}"
+                message = f"cannot read the {asset} calendar: {error.message}"
                 raise OperationalError(message) from None
         self._calendars[asset] = read_ms, calendar
         return calendar
-
-    async def _fetch_level(self) -> int:
-        try:
-            report = await self._wallet.level()
-            levels = [report.level for node in report.nodes if node.error is None]
-        except Denied as error:
-            if not _is_out_of_scope(error):
-                raise
-            # Without the validator set, trust only a level that every responding node has reached.
-            levels = [node.status.level for node in await self._wallet.status() if node.status]
-        if not levels:
-            raise OperationalError("cannot read the protocol level: no node responds")
-        return min(levels)
 
     async def _is_settlement_account(self) -> bool | None:
         """Return whether the account is a settlement account, or None if the token cannot tell."""
@@ -136,13 +109,11 @@ class NetworkRules:
 
     async def fetch_settlement_account(self) -> AccountId | None:
         """Return the bank's settlement account, or None if it has none or the token cannot tell."""
-        if (await self.get_capabilities()).level < QUEUES_LEVEL:
-            return None
         try:
             return await self._read_role_holder()
         except WalletError as error:
             if not _is_out_of_scope(error):
-                raise OperationalError(f"cannot read the bank's roles: {error.sentence}") from None
+                raise OperationalError(f"cannot read the bank's roles: {error.message}") from None
             return None
 
     async def _read_role_holder(self) -> AccountId | None:

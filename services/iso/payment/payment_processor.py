@@ -104,32 +104,29 @@ class PaymentProcessor:
         ledger: Ledger,
         database: Database,
         routing: Routing,
-        sender: PaymentMessageSender | None,
+        sender: PaymentMessageSender,
         bank: int,
         writer: RespondingBank,
         zone: tzinfo,
         give_up_ms: int,
         screening: MessageScreening,
-        refunds: RefundGate | None = None,
+        refunds: RefundGate,
     ) -> None:
         """Set up payment processing for one bank.
 
         Args:
-            sender: None if messages are not sent to other banks.
             bank: The bank's participant id.
             writer: The identifiers of the bank in the messages that it writes.
             zone: The time zone in which the network's days begin.
             give_up_ms: The age at which a payment that has not reached the ledger is rejected.
-            refunds: None without `safe_refunds`.
         """
         self._ledger = ledger
         self._wallet = ledger.wallet
         self.transaction_claims = ledger.transactions
         self._database = database
-        deliver = None if sender is None else partial(self._deliver_messages, sender)
         vault = ledger.transactions.vault
         self.statuses = LedgerStatus(
-            ledger.wallet, ledger.before, database, routing, vault, bank, deliver
+            ledger.wallet, ledger.before, database, routing, vault, bank, self._deliver_messages
         )
         self._submitter = PaymentSubmitter(
             ledger.wallet,
@@ -149,12 +146,7 @@ class PaymentProcessor:
         self._zone = zone
         self._screening = screening
         screening.is_instant = ledger.instant.has_deadline
-        self.withhold = partial(screening.withhold_rejections, ledger.wallet.account)
-        self.screen_rejected = partial(screening.screen_rejected, ledger.wallet.account)
         self.refunds = refunds
-        if refunds is not None:
-            self.withhold = partial(refunds.withhold)
-            self.screen_rejected = partial(refunds.screen_rejected)
         self._lost = LostRecords(ledger.wallet, self.statuses, ledger.customers, screening)
 
     async def pay(
@@ -189,7 +181,7 @@ class PaymentProcessor:
                     }
                 )
                 self._ledger.instant.count(payments, verdicts, self._wallet.now_ms())
-                yield await self.screen_rejected(payments, verdicts)
+                yield await self.refunds.screen_rejected(payments, verdicts)
 
     async def _check_ids(
         self, payments: Sequence[PaymentWithRow], unsigned: Sequence[PaymentWithRow]
@@ -257,7 +249,7 @@ class PaymentProcessor:
         task.add_done_callback(lambda _: reports.put_nowait(None))
         try:
             while (verdicts := await reports.get()) is not None:
-                yield await self.withhold(payments, verdicts)
+                yield await self.refunds.withhold(payments, verdicts)
             task.result()
         finally:
             task.cancel()
@@ -266,7 +258,7 @@ class PaymentProcessor:
         """Return the status of an unreadable payment, or None if its id is unused."""
         lookup = (await self._ledger.before.look_up([row.key]))[row.key]
         verdicts = {} if isinstance(lookup, Unused) else {row.number: get_id_status(lookup)}
-        return (await self.withhold([(row, None)], verdicts)).get(row.number)
+        return (await self.refunds.withhold([(row, None)], verdicts)).get(row.number)
 
     async def resolve_used_id_statuses(
         self, payments: Sequence[PaymentWithRow], lookups: Lookups
@@ -279,7 +271,7 @@ class PaymentProcessor:
         self, payments: Sequence[PaymentWithRow], verdicts: StatusesByMessage
     ) -> StatusesByMessage:
         """Withhold the rejections that await screening, and warn of deadlines."""
-        verdicts = await self.withhold(payments, verdicts)
+        verdicts = await self.refunds.withhold(payments, verdicts)
         now_ms = self._wallet.now_ms()
         return {
             row.number: await self._value_dates.add_deadline_warning(
@@ -404,8 +396,8 @@ class PaymentProcessor:
         ready, stopped = await self._ledger.returns.reserve_all(routed)
         results: SendResults = {}
         unsent = [payment for payment in ready if not payment.approval]
-        if self._sender is not None and bank != self._own_bank and unsent:
-            deliveries = await self._deliver_messages(self._sender, bank, unsent)
+        if bank != self._own_bank and unsent:
+            deliveries = await self._deliver_messages(bank, unsent)
             results = dict(zip((item.row.key for item in unsent), deliveries, strict=True))
         yield Answers(ready, results, list(stopped))
 
@@ -428,7 +420,7 @@ class PaymentProcessor:
                 delivered.append(payment)
             else:
                 delivered.append(replace(payment, root=result.root, evidence=result))
-        if failed and self.refunds:
+        if failed:
             await self._record_refusals(failed, results)
         payable = [payment for payment in delivered if not payment.needs_approval]
         sign = self._approval_stage.sign_payments
@@ -469,7 +461,7 @@ class PaymentProcessor:
             report({payment.row.number: POSTPONED for payment in unplaced})
 
     async def _deliver_messages(
-        self, sender: PaymentMessageSender, bank: int, routed: Sequence[RoutedPayment]
+        self, bank: int, routed: Sequence[RoutedPayment]
     ) -> list[Row | DeliveryFailure]:
         """Send the payments' ISO 20022 messages to the payee's bank. For each, return the evidence
         or why delivery failed.
@@ -485,7 +477,7 @@ class PaymentProcessor:
             if isinstance(message, Message)
         ]
         verify = partial(verify_evidence, self.statuses.vault)
-        results = map(verify, outbound, await sender.hand_over(bank, outbound))
+        results = map(verify, outbound, await self._sender.hand_over(bank, outbound))
         return [
             result if isinstance(result, DeliveryFailure) else next(results) for result in messages
         ]

@@ -3,10 +3,9 @@
 | Condition | Transaction |
 |---|---|
 | an instant payment | a `Transfer` with its deadline, which can neither queue nor be held |
-| protocol level 6 and a settlement account | an `Instruction` that may be queued |
-| protocol level 7 and an account whose role cannot be read | the same, without an earliest time |
-| `may_wait` and protocol level 3 | a `Payment`, which may be held for review |
-| otherwise | a `Transfer` |
+| a settlement account | an `Instruction` that may be queued or held |
+| an account whose role cannot be read | the same, without an earliest time |
+| otherwise | a `Payment`, which may be held for review |
 
 All of them use the payment's id, so the ledger executes at most one of them.
 """
@@ -32,8 +31,6 @@ from tallystick.services.iso.messages.queue_terms import (
 )
 from tallystick.services.iso.payment.amounts import get_currency
 from tallystick.services.iso.payment.network_rules import (
-    BINDING_DAY_LEVEL,
-    HOLDS_LEVEL,
     NetworkRules,
 )
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow
@@ -77,12 +74,8 @@ class PaymentSigner:
     zone: tzinfo
     """The time zone in which the network's days begin."""
     valid_for_ms: int
-    hold_for_ms: int | None
-    """How long a payment may be held, or None to disable holds."""
-    queue_for_ms: int
-    """How long a payment may be queued. An instruction has only one deadline, so `hold_for_ms`
-    applies instead if it is set.
-    """
+    hold_for_ms: int
+    """How long a payment may be held or queued. An instruction has one deadline for both."""
     allow_past_dates: bool
     pays_instantly: bool = False
     schedules_orders: bool = False
@@ -112,7 +105,7 @@ class PaymentSigner:
         `approval_ms` is how long it may await approval. Its time in the queue comes on top of that.
 
         Raises:
-            OperationalError: The protocol level or the calendar cannot be read.
+            OperationalError: The account's role or the calendar cannot be read.
         """
         if self.pays_instantly and is_instant(message):
             if isinstance(deadline := check_deadline(message, self.wallet.now_ms()), Verdict):
@@ -123,25 +116,23 @@ class PaymentSigner:
         if due_ms > now_ms:
             return build_scheduled_status(message, due_ms - now_ms)
         now = datetime.fromtimestamp(now_ms / 1_000, self.zone)
-        hold_ms = self.hold_for_ms if rules.level >= HOLDS_LEVEL else None
-        wait_ms = (hold_ms or self.queue_for_ms) + approval_ms
+        wait_ms = self.hold_for_ms + approval_ms
         if rules.may_queue:
             queue = await self._resolve_queue_terms(message, asset, now, wait_ms)
         elif find_future_date_error(message, now):  # accepted while the account could still queue
             return NOT_DUE
-        elif rules.is_role_unknown and rules.level >= BINDING_DAY_LEVEL:
+        elif rules.is_role_unknown:
             # Any account may send an untimed instruction. Only a settlement account's is queued.
             queue = compute_queue_terms(message, now, NO_CALENDAR, wait_ms)
             queue = queue if isinstance(queue, Verdict) else replace(queue, earliest_ms=0)
         else:
-            valid_for_ms = approval_ms or hold_ms or self.valid_for_ms
-            return SigningTerms(now_ms, valid_for_ms, hold_ms is not None)
+            return SigningTerms(now_ms, approval_ms or self.hold_for_ms, may_hold=True)
         if isinstance(queue, Verdict):
             return queue
         valid_for_ms = min(approval_ms, queue.settle_by_ms - now_ms) or self.valid_for_ms
         if queue.next_opening_ms is not None:
             valid_for_ms = max(1, min(valid_for_ms, queue.next_opening_ms - now_ms - 1))
-        return SigningTerms(now_ms, valid_for_ms, hold_ms is not None, queue)
+        return SigningTerms(now_ms, valid_for_ms, may_hold=True, queue=queue)
 
     async def _resolve_queue_terms(
         self, message: Message, asset: str, now: datetime, wait_ms: int
@@ -170,11 +161,9 @@ class PaymentSigner:
         wallet = self.wallet
         transfer_args = (payee, amount.currency, amount.minor)
         if (queue := terms.queue) is not None:
-            options = InstructionOption.MAY_QUEUE
+            options = InstructionOption.MAY_QUEUE | InstructionOption.MAY_HOLD
             if queue.is_for_customer:
                 options |= InstructionOption.FOR_CUSTOMER
-            if terms.may_hold:
-                options |= InstructionOption.MAY_HOLD
             draft = build_instruction(
                 wallet.terms,
                 [Leg(wallet.account, *transfer_args)],

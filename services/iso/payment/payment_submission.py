@@ -11,7 +11,6 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.iso.messages.payment_status import (
-    NEEDS_SECOND_SIGNATURE,
     PENDING,
     TOO_LATE,
     Verdict,
@@ -109,7 +108,10 @@ class PaymentSubmitter:
             task.cancel()
 
     async def _sign_fingerprints(self, payments: Sequence[PaymentWithRow]) -> list[Signed]:
-        """Return a marker for each payment whose message no other bank may be able to confirm."""
+        """Return a marker for each payment whose message no other bank may be able to confirm.
+
+        An approved `Transfer` comes only from an approval that 0.6.0 or earlier has stored.
+        """
         markers = []
         for row, message in payments:
             payment = decode(row.signed or b"")
@@ -129,7 +131,6 @@ class PaymentSubmitter:
         """Convert the results of submitted transactions to payment statuses."""
         verdicts: StatusesByMessage = {}
         duplicates, abandoned = [], []
-        refusals: dict[bytes, Verdict] = {}
         for payment, outcome in outcomes:
             row, _ = payment
             reason = outcome.reason if isinstance(outcome, Rejected) else None
@@ -140,15 +141,12 @@ class PaymentSubmitter:
             error = outcome.reason if isinstance(outcome, NotAccepted) else reason
             if error is RejectReason.WRONG_KEYS and await self._sign_again_for_approval(row):
                 verdicts[row.number] = Verdict(PENDING, None, "The payment needs approval.")
-            elif is_refused and await self._needs_second_signature(row, error):
-                abandoned.append(payment)
-                refusals[row.key] = NEEDS_SECOND_SIGNATURE
             elif (is_void or is_refused) and self.is_overdue(row):
                 abandoned.append(payment)
             elif isinstance(outcome, Held):
                 verdicts[row.number] = pending_status(outcome.outcome.reason)
             elif isinstance(outcome, WalletError):
-                text = f"The outcome is not known yet: {outcome.sentence}"
+                text = f"The outcome is not known yet: {outcome.message}"
                 verdicts[row.number] = Verdict(PENDING, None, text)
             elif is_void:
                 now_ms = self.wallet.now_ms()
@@ -169,9 +167,7 @@ class PaymentSubmitter:
         too_late = gateway_rejection_status(
             TOO_LATE, "The payment did not reach the ledger in time."
         )
-        used = await self.refusals.reject_unused_ids(
-            {row.key: refusals.get(row.key, too_late) for row, _ in abandoned}
-        )
+        used = await self.refusals.reject_unused_ids({row.key: too_late for row, _ in abandoned})
         used |= await self.before.look_up([row.key for row, _ in duplicates])
         return verdicts | await self.statuses.resolve_statuses([*abandoned, *duplicates], used)
 
@@ -183,9 +179,7 @@ class PaymentSubmitter:
         if len(decode(raw).witnesses) > 1:  # the keys have changed since it was approved
             digest = decode_signed(raw, self.wallet.digester).reference.digest
             await self.approvals.mark_outdated(digest)
-        elif not self.approvals.is_enabled or not await self._needs_second_signature(
-            row, RejectReason.WRONG_KEYS
-        ):
+        elif not await self._needs_second_signature(row):
             return False
         self.approvals.forget_limits()
         await self.database.write_durably(
@@ -193,15 +187,11 @@ class PaymentSubmitter:
         )
         return True
 
-    async def _needs_second_signature(
-        self, row: message_store.MessageRow, reason: RejectReason | None
-    ) -> bool:
+    async def _needs_second_signature(self, row: message_store.MessageRow) -> bool:
         """Return whether a payment was refused because it exceeds the account's signing limits.
 
         A bulk response has only the reason code, which is the same after a change of keys.
         """
-        if reason is not RejectReason.WRONG_KEYS:
-            return False
         try:
             return await self.wallet.signatures_required(decode(row.signed or b"")) > 1
         except WalletError:

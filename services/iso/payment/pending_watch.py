@@ -19,7 +19,6 @@ from tallystick.services.database.cursor import last_block_position
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.screening.ledger_blocks import find_lifted_ids
-from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.store import message_store
 from tallystick.services.sql.changes import Topic
 
@@ -34,11 +33,10 @@ class PendingWatch:
     """Follows the pending payments of the gateway's account in the books database."""
 
     books: Books
+    bank: int
     account: bytes
     wake: Callable[[], None]
     now_ms: Callable[[], int]
-    refunds: RefundGate | None = None
-    """Set if lifting a block can change a status."""
     _lift_position: int = 0
     _position: int | None = None
     """The ledger position up to which outcomes have been seen."""
@@ -65,11 +63,7 @@ class PendingWatch:
 
     def _read_changes(self, snapshot: ReadSnapshot) -> tuple[list[bytes], int, int]:
         ids, position = self._read_ended_payments(snapshot)
-        if self.refunds is None:
-            return ids, position, 0
-        lifted_ids, lift_position = find_lifted_ids(
-            snapshot, self.refunds.bank, self._lift_position
-        )
+        lifted_ids, lift_position = find_lifted_ids(snapshot, self.bank, self._lift_position)
         return [*ids, *lifted_ids], position, lift_position
 
     def _read_ended_payments(self, snapshot: ReadSnapshot) -> tuple[list[bytes], int]:

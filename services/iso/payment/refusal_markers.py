@@ -110,7 +110,7 @@ class RefusalRecorder:
             if reason is RejectReason.SAME_ACCOUNT:
                 results[id_] = MarkerUse(marker.note, rejection=verdicts.get(id_))
                 continue
-            detail = outcome.sentence if isinstance(outcome, WalletError) else str(outcome)
+            detail = outcome.message if isinstance(outcome, WalletError) else str(outcome)
             results[id_] = Unavailable(
                 f"The ledger has not confirmed the payment's status: {detail}"
             )

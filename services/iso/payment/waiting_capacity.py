@@ -34,7 +34,6 @@ from tallystick.services.iso.payment.free_capacity import (
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.services.iso.store.message_numbers import list_row_numbers
 from tallystick.services.sql.connections import require_primary
-from tallystick.services.sql.session_monitor import is_earlier_release_connected
 
 RECOUNT_MS: Final = 5_000
 """The lifetime of a count. The bank's staff can take places too."""
@@ -114,14 +113,10 @@ class WaitingCapacity:
         if connection.execute(_TAKE, {**payer, **period, **places}).rowcount:
             return set()
         connection.execute(_LOCK, payer)
-        # Release 0.5.0 lists no payments, so the list is rebuilt only after it has stopped.
-        if is_upgrading := is_earlier_release_connected(connection):
-            connection.execute(_SET, {**payer, "in_flight": None})
         headroom, in_flight = self._count_places(self.books.open_snapshot(connection))
         excess = _find_excess(headroom, payments)
         in_flight += list_row_numbers(numbers - excess)
-        listed = None if is_upgrading else _join_numbers(in_flight)
-        values = {"payments": headroom.allowance, "in_flight": listed}
+        values = {"payments": headroom.allowance, "in_flight": _join_numbers(in_flight)}
         connection.execute(_SET, {**payer, **values, "counted_ms": now_ms})
         return excess
 
@@ -139,7 +134,9 @@ class WaitingCapacity:
                 return False
 
     def _count_places(self, snapshot: ReadSnapshot) -> tuple[FreeCapacity, list[int]]:
-        """Return the free places, and the row numbers of the payments in flight."""
+        """Return the free places, and the row numbers of the payments in flight. A new row
+        has no list, nor has one that release 0.5.0 wrote.
+        """
         query = select(ALLOWANCES.c.in_flight).filter_by(account=self.account)
         listed = snapshot.connection.scalar(query)
         numbers = None if listed is None else set(map(int, listed.split()))
@@ -173,7 +170,7 @@ def _join_numbers(numbers: Iterable[int]) -> str:
 
 
 def _needs_place(payment: RoutedPayment) -> bool:
-    return not payment.needs_approval and bool(payment.terms.may_hold or payment.terms.queue)
+    return not payment.needs_approval and payment.terms.may_hold
 
 
 def _find_excess(headroom: FreeCapacity, payments: Sequence[RoutedPayment]) -> set[int]:

@@ -4,12 +4,12 @@ The gateway learns only whether it may deliver a message. One that is not screen
 same as one that a hit holds back. `services.fraud.screening.incoming_payments` is the other side.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from functools import cache
 from typing import Any, Final, NamedTuple, TypeVar
 
-from sqlalchemy import ColumnElement, Connection, Select, bindparam, exists, select, update
+from sqlalchemy import Connection, Select, bindparam, select, update
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -19,15 +19,13 @@ from tallystick.services.compliance.cases.payment_enforcement import (
 )
 from tallystick.services.compliance.cases.unlisted_hits import LOST_DECISION, Credit, hold_credit
 from tallystick.services.compliance.restores.witness import RestoreWitness
-from tallystick.services.compliance.screening.hits import holds_back_hits
-from tallystick.services.compliance.screening.lists import list_versions, read_current_digest
+from tallystick.services.compliance.screening.lists import read_current_digest
 from tallystick.services.compliance.screening.requests import (
     FOREVER_MS,
     ScreeningRequest,
     add_requests,
     delete_requests,
     inbound_message_key,
-    incoming_request_key,
 )
 from tallystick.services.compliance.screening.stopped_payments import (
     StoppedPayment,
@@ -36,7 +34,7 @@ from tallystick.services.compliance.screening.stopped_payments import (
 from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.queries.gaps import list_blocking_gaps
 from tallystick.services.database.read_snapshot import ReadSnapshot
-from tallystick.services.database.tables.interbank import OFFERS, PASSED
+from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.screening.customer_sides import mark_customers
@@ -79,8 +77,6 @@ class ScreenedMessages:
     """The messages of settled payments, by what screening allows."""
 
     clear: list[InboundMessage] = field(default_factory=list)
-    exempt: list[InboundMessage] = field(default_factory=list)
-    """Those that need no screening before delivery."""
     withheld: list[InboundMessage] = field(default_factory=list)
     """Those that are not clear, unless the store has nothing new to record about them."""
     returned: list[InboundMessage] = field(default_factory=list)
@@ -98,11 +94,9 @@ class DeliveryGate:
     Its methods run in the caller's transactions, so screening adds no commit.
     """
 
-    def __init__(self, vault: Vault, bank: int, is_enabled: bool) -> None:
-        """Without `is_enabled`, only the messages whose screening has begun are withheld."""
+    def __init__(self, vault: Vault, bank: int) -> None:
         self._vault = vault
         self._bank = bank
-        self._is_enabled = is_enabled
         self._restores: tuple[RestoreWitness, Callable[[], Awaitable[bool]]] | None = None
         self._caught_up_ms = 0
         """The latest restore since which the books are known to have reached the ledger."""
@@ -117,7 +111,7 @@ class DeliveryGate:
         """Return `read()` from books that have every return from before the latest restore."""
         while True:
             caught_up_ms, result = self._caught_up_ms, await read()
-            if self._restores is None or not self._is_enabled:
+            if self._restores is None:
                 return result
             witness, catch_up = self._restores
             if (restored_ms := witness.restored_ms) == caught_up_ms:
@@ -135,49 +129,29 @@ class DeliveryGate:
         """Return requests that have new messages screened while their payments are on the way.
         `offered` has the keys of the instant payments.
         """
-        screened = messages if self._is_enabled else ()
-        return {item.row.key: self._build_request(item, originals, offered) for item in screened}
-
-    def build_late_requests(
-        self,
-        snapshot: ReadSnapshot,
-        messages: Sequence[InboundMessage],
-        positions: Mapping[Key, int],
-    ) -> dict[Key, ScreeningRequest]:
-        """Return the requests that have exempt messages screened after their delivery, if the bank
-        has lists. `positions` are those of their payments.
-        """
-        if not messages or not list_versions(snapshot.connection, self._bank):
-            return {}
-        requests = {}
-        for key, request in self._rebuild_requests(snapshot, messages).items():
-            position = positions[key]
-            requests[key] = request._replace(
-                key=incoming_request_key(position), position=position, until_ms=0, commitment=None
-            )
-        return requests
+        return {item.row.key: self._build_request(item, originals, offered) for item in messages}
 
     def classify(
         self, snapshot: ReadSnapshot, messages: Sequence[InboundMessage]
     ) -> ScreenedMessages:
-        """Read which of these settled payments' messages may be delivered."""
+        """Read which of these settled payments' messages may be delivered.
+
+        One without a request, as stored by a gateway without `hold_back_hits`, gets one now.
+        """
         connection = snapshot.connection
         results = self._read_results(connection, messages)
         screened, withheld = ScreenedMessages(), []
         for message in messages:
-            is_clear = results.get(message.request_key)
-            if is_clear:
+            if results.get(message.request_key):
                 screened.clear.append(message)
-            elif is_clear is None and not (self._is_enabled or message.row.state is State.WITHHELD):
-                screened.exempt.append(message)
             else:
                 withheld.append(message)
         ids = (message.payment.payment for message in messages)
         stopped = find_stopped_payments(connection, self._bank, ids)
-        for message in screened.clear + screened.exempt:
+        for message in list(screened.clear):
             payment = stopped.get((message.payment.payer, message.payment.payment))
             if payment is not None and payment.is_manual:
-                (screened.clear if message in screened.clear else screened.exempt).remove(message)
+                screened.clear.remove(message)
                 screened.superseded.append(message)
                 screened.withheld.append(message)
         unrequested = []
@@ -198,7 +172,7 @@ class DeliveryGate:
         """Withhold the messages whose money is returned, blocked or credited by hand, which a
         restored store may not know.
         """
-        messages = {item.request_key: item for item in screened.clear + screened.exempt}
+        messages = {item.request_key: item for item in screened.clear}
         commitments = [message.row.root for message in messages.values()]
         for credit in find_disturbed_credits(snapshot, self._bank, commitments):
             digest, payee, id_, *_ = blocked = credit.blocked
@@ -217,14 +191,12 @@ class DeliveryGate:
             gaps = list_blocking_gaps(snapshot, payee, decode_position(credit.position).height)
             if ledger.outcome == "settled":
                 screened.returned.append(message)
-            elif not self._is_enabled:
-                continue
             elif is_blocked:
                 screened.blocked.append(credit)
             elif ledger.outcome != "pending" and not gaps:
                 continue
             screened.withheld.append(messages.pop(message.request_key))
-            (screened.clear if message in screened.clear else screened.exempt).remove(message)
+            screened.clear.remove(message)
 
     def withhold(self, connection: Connection, screened: ScreenedMessages) -> None:
         """Keep the withheld messages and their requests beyond their deadlines. A returned or
@@ -319,7 +291,7 @@ def find_withheld(connection: Connection, bank: int, keys: Collection[Key]) -> d
     if not keys:
         return {}
     digest = read_current_digest(connection, bank)
-    query = _select_withheld(holds_back_hits(connection, bank))
+    query = _select_withheld()
     return {
         interbank_store.decode_key(row.key): (
             (row.position is None or bool(row.is_clear))
@@ -332,16 +304,11 @@ def find_withheld(connection: Connection, bank: int, keys: Collection[Key]) -> d
 
 
 @cache
-def _select_withheld(is_holding_back: bool) -> Select[Any]:
+def _select_withheld() -> Select[Any]:
     digest = bindparam("digest", type_=REQUESTS.c.lists.type)
     is_clear = REQUESTS.c.is_clear.is_(True) & REQUESTS.c.lists.is_not_distinct_from(digest)
     is_stopped_in_outbox = (PASSED.c.state == int(State.QUEUED)) & ~is_clear
-    is_undecided: ColumnElement[bool] = PASSED.c.state.in_(
-        [int(State.PENDING), int(State.DISPUTED)]
-    )
-    if not is_holding_back:
-        is_undecided &= exists().where(OFFERS.c.key == PASSED.c.key)  # it may be late or refused
-        is_stopped_in_outbox &= REQUESTS.c.key.is_not(None)
+    is_undecided = PASSED.c.state.in_([int(State.PENDING), int(State.DISPUTED)])
     return (
         select(PASSED.c.key, PASSED.c.until_ms, PASSED.c.state)
         .add_columns(REQUESTS.c.position, REQUESTS.c.is_clear)
@@ -359,7 +326,7 @@ def is_return_allowed(
     payment = find_stopped_payments(connection, bank, [key.id]).get((payer, key.id))
     if payment is not None:
         return payment.state not in ("held", "returning")
-    if holds_back_hits(connection, bank) and find_unapplied(snapshot, vault, bank, [position]):
+    if find_unapplied(snapshot, vault, bank, [position]):
         return False
     is_undelivered = connection.scalar(select(PASSED.c.until_ms).filter_by(key=key.raw))
     return not (is_undelivered and find_withheld(connection, bank, [key]))

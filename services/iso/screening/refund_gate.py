@@ -1,4 +1,4 @@
-"""Lets an RJCT reach the hub only if the customer may be refunded, under `safe_refunds`.
+"""Lets an RJCT reach the hub only if the customer may be refunded.
 
 It has a failed payment's names screened, and gathers the facts for `status.refunds`.
 """

@@ -19,7 +19,6 @@ from tallystick.services.compliance.cases.match_alerts import (
     find_unreported_hits,
     report_unpaid_payments,
 )
-from tallystick.services.compliance.screening import hits
 from tallystick.services.compliance.screening.hits import ScreenedParty
 from tallystick.services.compliance.screening.lists import (
     SILENT_MS,
@@ -36,10 +35,8 @@ from tallystick.services.compliance.screening.requests import (
     outgoing_request_key,
     split_request_key,
 )
-from tallystick.services.compliance.screening.signed_log import read_policy
-from tallystick.services.compliance.screening.stopped_payments import find_undecided_ids
 from tallystick.services.iso.messages.message_ids import derive_conflict_key, is_payment_message
-from tallystick.services.iso.messages.payment_status import HELD, REJECTED, Verdict
+from tallystick.services.iso.messages.payment_status import REJECTED, Verdict
 from tallystick.services.iso.screening.customer_sides import mark_customers
 from tallystick.services.iso.screening.delivery_gate import DeliveryGate
 from tallystick.services.iso.screening.listed_debtors import ListedDebtors
@@ -68,59 +65,15 @@ class MessageScreening:
     """Requests the screening of one bank's messages."""
 
     def __init__(
-        self,
-        database: Database,
-        vault: Vault,
-        bank: int,
-        now_ms: Callable[[], int],
-        holds_back_hits: bool = False,
+        self, database: Database, vault: Vault, bank: int, now_ms: Callable[[], int]
     ) -> None:
-        self.gate = DeliveryGate(vault, bank, holds_back_hits)
+        self.gate = DeliveryGate(vault, bank)
         self.debtors = ListedDebtors(database, vault, bank)
-        self._holds_back_hits = holds_back_hits
         self._database = database
         self._vault = vault
         self._bank = bank
         self._now_ms = now_ms
         self.is_instant: Callable[[MessageRow, Message], bool] = lambda _row, _message: False
-
-    async def find_undecided(self, payer: bytes, rows: Sequence[MessageRow]) -> set[int]:
-        """Return the numbers of the payments that have an open hit, or whose names still await
-        screening. Without `holds_back_hits`, there are none.
-        """
-        if not self._holds_back_hits or not rows:
-            return set()
-        keys = _list_request_keys(payer, rows)
-        await self.wait_for_results(payer, rows)
-
-        def read_undecided(connection: Connection) -> set[int]:
-            ids = find_undecided_ids(connection, payer, [row.key for row in rows])
-            ids.update(split_request_key(key)[1] for key in find_unscreened_keys(connection, keys))
-            return {row.number for row in rows if row.key in ids}
-
-        return await self._database.read(read_undecided)
-
-    async def withhold_rejections(
-        self,
-        payer: bytes,
-        payments: Iterable[tuple[MessageRow, Message | None]],
-        verdicts: dict[int, Verdict],
-    ) -> dict[int, Verdict]:
-        """Report a rejected payment as held while its screening is undecided, because the payment
-        hub refunds its customer on RJCT. An instant payment cannot wait for that. `verdicts` are by
-        message number.
-        """
-        numbers = {number for number, verdict in verdicts.items() if verdict.status == REJECTED}
-        rejected, ids = [], []
-        for row, message in (item for item in payments if item[0].number in numbers):
-            ids.append(row.key)
-            if message and self.is_instant(row, message):
-                self.debtors.may_have_stops = True  # it may predate a change of the setting
-            else:
-                rejected.append(row)
-        undecided = await self.find_undecided(payer, rejected)
-        await self.report_unpaid(payer, ids)
-        return verdicts | dict.fromkeys(undecided, HELD)
 
     async def report_unpaid(self, payer: bytes, ids: Collection[bytes]) -> None:
         """Put these failed payments into the cases of their hits, unless they are there."""
@@ -131,30 +84,19 @@ class MessageScreening:
                 report_unpaid_payments, self._vault, self._bank, payer, ids, unix_ms()
             )
 
-    async def screen_rejected(
-        self,
-        payer: bytes,
-        payments: Sequence[tuple[MessageRow, Message]],
-        verdicts: dict[int, Verdict],
-    ) -> dict[int, Verdict]:
-        """Have the payments screened that were rejected without a request, because a bank must
-        report attempts. Return the statuses like `withhold_rejections`.
-        """
-        rejected = await self.report_attempts(payer, payments, verdicts)
-        return await self.withhold_rejections(payer, rejected, verdicts)
-
     async def report_attempts(
         self,
         payer: bytes,
         payments: Sequence[tuple[MessageRow, Message]],
         verdicts: dict[int, Verdict],
-    ) -> list[tuple[MessageRow, Message]]:
-        """Store a request for each unsigned, rejected payment that has none, and return those."""
+    ) -> None:
+        """Store a request for each unsigned, rejected payment that has none, because a bank must
+        report attempts.
+        """
         numbers = {number for number, verdict in verdicts.items() if verdict.status == REJECTED}
         rejected = [item for item in payments if item[0].number in numbers and not item[0].signed]
         if rejected and (rejected := await self._database.read(self._select_new, payer, rejected)):
             await self._database.write_durably(self.add_attempts, payer, rejected)
-        return rejected
 
     async def screen_refused(self, payer: bytes, chunks: Iterable[bytes]) -> None:
         """Have the readable payments of a refused file screened as attempts. Their keys depend on
@@ -307,13 +249,8 @@ def _list_request_keys(payer: bytes, rows: Sequence[MessageRow]) -> list[bytes]:
     return [build_key(payer, row.key) for row in rows for build_key in builders]
 
 
-async def start_screening(
-    database: Database, vault: Vault, bank: int, holds_back_hits: bool
-) -> MessageScreening:
-    """Return a gateway's screening, and store its setting for the fraud service and for reports."""
-    is_forbidden = not holds_back_hits and (await database.read(read_policy, bank)).is_enforced
-    if is_forbidden or await database.read(hits.holds_back_hits, bank) != holds_back_hits:
-        await database.write_durably(hits.update_settings, bank, holds_back_hits=holds_back_hits)
-    screening = MessageScreening(database, vault, bank, unix_ms, holds_back_hits)
+async def start_screening(database: Database, vault: Vault, bank: int) -> MessageScreening:
+    """Return a gateway's screening, which knows whether stored hits may stop a debtor."""
+    screening = MessageScreening(database, vault, bank, unix_ms)
     await database.read(screening.debtors.detect_earlier_hits)
     return screening

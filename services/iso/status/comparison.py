@@ -385,7 +385,7 @@ def _compare_with_settlement(
     is_claimed = evidence.rival is Rival.TRANSACTION_ID
     if is_claimed and evidence.confirmation is not Confirmation.OUTSTANDING:
         return different
-    if evidence.confirmation is not Confirmation.IMPOSSIBLE:  # 0.4.0 also refuses a true resend
+    if evidence.confirmation is not Confirmation.IMPOSSIBLE:  # a refusal is no proof either
         return Comparison(Match.UNPROVEN, _UNCONFIRMED)
     return Comparison(Match.UNPROVEN, _UNVERIFIABLE)
 

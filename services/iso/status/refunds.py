@@ -1,4 +1,4 @@
-"""Decides whether the hub may refund a payment that has failed, under `safe_refunds`.
+"""Decides whether the hub may refund a payment that has failed.
 
 RJCT then says both that the payment will never settle, which `comparison` has proven, and that the
 customer may have the money back. `screening.refund_gate` gathers the facts.

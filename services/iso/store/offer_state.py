@@ -5,7 +5,7 @@
      └──► UNPROVEN ──► ACCEPTED
 
 These are the usual paths. The ledger decides the outcome, so it can end any open offer. The state
-is derived from the row's columns, which release 0.5.0 reads and writes too.
+is derived from the row's columns, so the rows that release 0.5.0 stored have one too.
 """
 
 from dataclasses import dataclass

@@ -16,8 +16,6 @@ from tallystick.services.iso.identity import Identity
 from tallystick.services.iso.messages.message_ids import PAYMENT_CONTENT_TYPES
 from tallystick.services.iso.store import message_store
 
-LEASE_MS: Final = 30_000
-"""How long the exclusive lease of an earlier release's gateway lasts after renewal."""
 PAYMENTS_INSPECTED: Final = 1_000
 """How many recent payments identify the owner of a store from an earlier release."""
 
@@ -34,16 +32,12 @@ def acquire(
     connection: Connection,
     identity: Identity,
     other_banks: Collection[bytes],
-    holder: bytes,
-    now_ms: int,
     decided_keys: Collection[bytes] = (),
 ) -> None:
     """Bind the store to this gateway's bank and account.
 
     Args:
         other_banks: The root accounts of all other banks.
-        holder: Identifies the host and folder. The folder's lock proves that an earlier release
-            with the same value has stopped.
         decided_keys: The open payments that are final on the ledger. Any other open payment
             prevents a change of account.
 
@@ -59,11 +53,6 @@ def acquire(
     if row.bank != identity.bank:
         raise OperationalError(
             f"this database belongs to the gateway of bank {row.bank}: {_SEPARATE_STORE_HINT}"
-        )
-    if row.holder != holder and now_ms - row.renewed_ms < LEASE_MS:
-        raise OperationalError(
-            "a gateway of an earlier release is using the store (this gateway's database): stop it "
-            f"first, or if it has crashed, try again in {LEASE_MS // 1_000} seconds"
         )
     if row.account != identity.account:
         if connection.dialect.name == "postgresql":  # a running instance may be storing messages
