@@ -48,6 +48,8 @@ PRUNING_VALIDITY_S: Final = 90
 approval then lasts 45 seconds.
 """
 SERVICES_TOKEN: Final = "services"  # noqa: S105  # the label of a PKCS#11 token
+_EARLIER_SWITCHES: Final[dict[str, object]] = {"four_eyes": True, "safe_refunds": True}
+"""An earlier release has these controls only if `bank.toml` asks for them."""
 
 
 @dataclass(slots=True)
@@ -137,8 +139,8 @@ class ProductionNetwork:
     def start_unfunded_banks(
         self, settings: Mapping[str, object] | None = None, lists: Mapping[str, Path] | None = None
     ) -> None:
-        uses_directory = self.consortium.python == sys.executable  # earlier releases have none
-        defaults: dict[str, object] = {"directory": True, "banks": []} if uses_directory else {}
+        uses_directory = self.consortium.python == sys.executable  # 0.5.0 has no directory
+        defaults: dict[str, object] = {"banks": []} if uses_directory else _EARLIER_SWITCHES
         values = {bank.name: {**defaults, **(settings or {})} for bank in self.banks}
         if self.has_third_bank:
             values[BANK_A]["banks"] = [BANK_B]

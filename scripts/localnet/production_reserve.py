@@ -35,7 +35,6 @@ def set_up_operator(party: Party, banks: list[str]) -> ReserveConfig:
     staff = (*founding.APPROVERS, *founding.OFFICERS, founding.TREASURER)
     keys = {person: LocalSigner.generate().key.hex() for person in staff}
     values = founding.build_bank_settings(party.name, OPERATOR_BIC, party.first_port, keys, {})
-    values["directory"] = True
     values["reserve"] = build_reserve_settings("EUR", OPERATOR_BIC, banks)
     founding.write_sanctions_list(party.folder, ["Drovenhal Shipping"])
     (party.folder / SETTINGS_FILE).write_text(founding.format_toml(values))

@@ -37,6 +37,10 @@ keystore = "{SECRETS}/wallets/bank-a.keystore.json"
 password = "{SECRETS}/wallets/bank-a.password"
 token = "{SECRETS}/tokens/bank-a.jwt"
 bic = "BANKDEFF"
+safe_refunds = true
+hold_back_hits = true
+request_approval = true
+may_wait = true
 """
 SERVER_IMPORTS = (
     "import lightgbm, river.anomaly, opentelemetry.sdk.trace, tallystick.services.relay.service"
@@ -147,7 +151,7 @@ def create_network(pod: Pod) -> Path:
     """Create a network from the image. Leave only its ledger and guard on the volume, and return
     the folder with everything else.
     """
-    pod.run("network", "init", "net", "--members", 1, "--base-port", PORT, "--latest-level")
+    pod.run("network", "init", "net", "--members", 1, "--base-port", PORT)
     files = (pod.volume / "net").rename(pod.volume.with_name("files"))
     node = files / "nodes/bank-a"
     for name, path in (("data", node / "data"), ("guard", node / "keys/guard")):

@@ -1,4 +1,4 @@
-"""The manual's commands install and upgrade two banks under a real kubelet and scheduler.
+"""The manual's commands install and redeploy two banks under a real kubelet and scheduler.
 
 Both banks are founded and set up as plain processes, and then move into pods with their validators.
 bank-b has two instances of each service, and its keys in SoftHSM. The central bank's validator and
@@ -153,10 +153,10 @@ class Release:
     def wait_until_ready(self) -> None:
         self.kubectl("rollout", "status", "statefulsets,deployments", f"--timeout={DEADLINE_S}s")
 
-    def upgrade(self) -> None:
+    def redeploy(self) -> None:
         """Replace every pod, and check that none has crashed or printed anything but JSON lines."""
         old_pods = {pod["metadata"]["uid"] for pod in self.list_pods()}
-        self.values["pod"] = self.values.get("pod", {}) | {"annotations": {"release": "next"}}
+        self.values["pod"] = self.values.get("pod", {}) | {"annotations": {"settings": "changed"}}
         self.follow_guide(3)
         wait_until(
             lambda: old_pods.isdisjoint(pod["metadata"]["uid"] for pod in self.list_pods()),
@@ -272,7 +272,7 @@ def network(
 
 
 @pytest.mark.timeout(3_600)
-def test_chart_settles_payments_through_an_upgrade_and_backs_up(network, worker, stack) -> None:
+def test_chart_settles_payments_through_a_redeployment_and_backs_up(network, worker, stack) -> None:
     a, b = network.banks
     worker.start()
     stack.callback(lambda: print(worker.describe()))
@@ -292,18 +292,18 @@ def test_chart_settles_payments_through_an_upgrade_and_backs_up(network, worker,
         confirm_hit(b)
         hubs.wait_for(b, uetr, "pacs.002", "BLCK")
 
-        upgrade, rounds = (
-            hub_stack.enter_context(ThreadPoolExecutor()).submit(replicated.upgrade),
+        redeployment, rounds = (
+            hub_stack.enter_context(ThreadPoolExecutor()).submit(replicated.redeploy),
             0,
         )
-        while not upgrade.done():
+        while not redeployment.done():
             hubs.pay(a, b, 1_00)
             hubs.pay(b, a, 3_00)
             rounds += 1
             time.sleep(1)  # paces the load
-        upgrade.result()
+        redeployment.result()
 
-        single.upgrade()  # the only machine has no room for a second pod of any service
+        single.redeploy()  # the only machine has no room for a second pod of any service
         hubs.pay(b, a, 50)
     assert a.fetch_balance_minor() == 1000_00 - 12_50 + rounds * 2_00 + 50
     run_backups(replicated)

@@ -44,7 +44,7 @@ def test_new_bank_is_funded_and_pays_without_a_command_at_other_banks(production
     actors = set()
     monkeypatch.setattr(production.consortium, "on_command", lambda name, *_: actors.add(name))
     bank = admit_bank(production)
-    bank.write_settings({"directory": True, "banks": []}, {})
+    bank.write_settings({"banks": []}, {})
     bank.edit_settings(lambda text: text.replace('"EUR"\n', '"EUR"\nlow_balance = "2,000"\n', 1))
     bank.run_setup()
     bank.start()

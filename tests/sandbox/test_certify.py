@@ -20,7 +20,6 @@ from typer.testing import CliRunner
 from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick import WalletError
 from tallystick.__main__ import app
-from tallystick.deploy.sandbox.certify import procedure
 from tallystick.deploy.sandbox.certify.proxy import FaultProxy
 from tallystick.deploy.sandbox.certify.scenarios import SCENARIOS, Certification, HubMistake
 from tallystick.hub import HubClient, build_payment
@@ -220,11 +219,8 @@ def test_command_operates_hub(sandbox, tmp_path, build_hub, names):
     assert (result.exit_code, result.stdout) == (0, summary), result.output
 
 
-def test_typed_balance_is_judged(sandbox, monkeypatch):
-    monkeypatch.setattr(procedure, "has_safe_refunds", lambda _bank: False)  # an older sandbox
-    options = "--only=repeated-delivery", "--only=blocked-funds"
-    result = run_certify(sandbox, *options, answers="1.000,00\n1000\n1000 EUR\n")
-    assert "cannot play blocked-funds" in result.stderr
+def test_typed_balance_is_judged(sandbox):
+    result = run_certify(sandbox, "--only=repeated-delivery", answers="1.000,00\n1000\n1000 EUR\n")
     assert result.exit_code == 1
     assert "is not a number such as" in result.stderr
     assert "repeated-delivery: the balance changed by +0.00 instead of +18.25" in result.stdout

@@ -117,7 +117,7 @@ def test_lists_and_limits_stop_payments(hub):
     assert hub.wait_for(status="RJCT", uetr=rejected.uetr).reason == "AM14"
     assert hub.wait_for(status="RJCT", uetr=excessive.uetr).reason == "AM02"
     hub.wait_for(status="ACSC", uetr=withheld.uetr)
-    hub.wait_for_output("1000.01", "olga-berg", "waiting", "list")
+    hub.wait_for_output("1000.01", "olga-berg", "holds", "list")
     hub.wait_for_output(values.LISTED_NAME, "olga-berg", "hits", "list")
     hub.wait_for_output(large.uetr, "anna-meier", "approval", "list")
     hub.wait_for_output("77.00", "tara-novak", "queue", "show", "USD")

@@ -7,6 +7,7 @@ The tests then run in order, and each leaves the banks as the next one needs the
 import json
 import re
 import time
+import tomllib
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -25,7 +26,6 @@ from tallystick.deploy.bank.units import build_units
 from tallystick.deploy.systemd.installed_units import UNITS_DIR
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.iso.config import load_config as load_gateway_config
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.deployment.party_machines import Machine, create_machines, find_unavailable_reason
 
@@ -185,6 +185,21 @@ def test_postgresql_and_hsm_are_one_line_each(tmp_path: Path) -> None:
     )
 
 
+def test_file_from_the_manual_of_0_6_0_means_the_same_as_the_guides(tmp_path: Path) -> None:
+    """That manual's file has these three further lines, and is otherwise the same."""
+    lines = (
+        "directory = true              # the governor assigns the BICs\n"
+        "four_eyes = true              # no one person pays or weakens a control\n"
+        "safe_refunds = true           # every RJCT allows a refund\n"
+    )
+    text = insert_keys(find_blocks("toml")[0])
+    assert not re.search("directory|four_eyes|safe_refunds", text)
+    (tmp_path / "bank.toml").write_text(text)
+    settings = read_bank_settings(tmp_path)
+    (tmp_path / "bank.toml").write_text(text.replace("\n[[asset]]", f"{lines}\n[[asset]]"))
+    assert read_bank_settings(tmp_path) == settings
+
+
 def test_guide_prints_its_output_and_delivers_payment(banks: Banks) -> None:
     for line in ("<TxSts>ACSC</TxSts>", *"".join(find_blocks("text")).splitlines()):
         assert line in banks.output
@@ -194,9 +209,9 @@ def test_guide_prints_its_output_and_delivers_payment(banks: Banks) -> None:
         "the other bank's hub did not get the message",
     )
     assert "reviewers: Carla Diaz, Erin Okafor." in banks.output
-    gateway = load_gateway_config(banks.path("bank-a", "iso/iso.toml"))
-    assert gateway.safe_refunds
-    assert gateway.hold_back_hits
+    gateway = tomllib.loads(banks.path("bank-a", "iso/iso.toml").read_text())
+    switches = "safe_refunds", "hold_back_hits", "request_approval", "may_wait", "directory"
+    assert all(gateway[name] is True for name in switches)
 
 
 def test_payment_to_listed_party_opens_case_and_does_not_settle(banks: Banks) -> None:

@@ -1,7 +1,6 @@
 """Sets up two banks with `bank setup` on one founded network, and changes them afterwards.
 
-`alpha` has the validator, one root key and the asset. `beta` has an observer and two root keys,
-and a file from before `four_eyes`.
+`alpha` has the validator, one root key and the asset. `beta` has an observer and two root keys.
 Each test asks for the `Stage` that it needs. Sorted by stage, they all share one network.
 """
 
@@ -36,12 +35,12 @@ from servers.collector import run_collector
 from tallystick import BlockingWallet, LocalSigner, open_signer
 from tallystick.__main__ import app
 from tallystick.common.fallback_tokens import read_unverified_claims
-from tallystick.deploy.bank import restored_folder, setup_run
+from tallystick.deploy.bank import ledger_plan, restored_folder, setup_run
 from tallystick.deploy.bank.backup import check_last_backup
 from tallystick.deploy.bank.checks import BankChecks
 from tallystick.deploy.credentials.tokens import load_issuer
 from tallystick.deploy.founding.node_process import is_node_running
-from tallystick.network.proofs.governance_records import APPOINTMENT
+from tallystick.network.proofs.governance_records import APPOINTMENT, LIMIT_AUTHOR, ROLE
 from tallystick.services.books.backup.sqlite_store import SqliteStore
 from tallystick.services.compliance.screening.signed_log import add_signature, list_proposals
 from tallystick.services.database.store.backup_status import read_backup_status
@@ -54,6 +53,7 @@ from tallystick.services.personal_data.payee_entry import bic_identifier, build_
 from tallystick.services.reserve.config import load_config as load_reserve_config
 from tallystick.testing import free_base_port
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.required_level import describe_required_upgrade
 from tallystick.wallet.core.screening_statements import compute_statement_digest
 from tests.books.postgres import server
 from tests.e2e.deployment.ceremony import Ceremony
@@ -258,9 +258,6 @@ def found_network(root: Path, collector: Collector) -> Iterator[tuple[Bank, Bank
         ceremony.finish("alpha", "beta")
         alpha.fill_in("BANKDEFF")
         beta.fill_in("BANKFRPP")
-        beta.edit("four_eyes = true", "# four_eyes = true")
-        for bank in alpha, beta:  # these banks have not opted in
-            bank.edit("directory = true", "# directory = true")
         yield alpha, beta
     finally:
         ceremony.stop_nodes()
@@ -537,14 +534,23 @@ def test_list_with_a_future_date_is_reported_and_then_replaced(edited_bank) -> N
     assert line.startswith("Import the list own. Entries: 1. No longer listed: 2. Beyond the")
 
 
-def test_four_eyes_is_turned_off_only_with_signatures(edited_bank) -> None:
-    bank = edited_bank
-    bank.edit("four_eyes = true", "")
-    assert "Not in force yet: Stop requiring" in str(bank.set_up()["warnings"])
-    bank.screen("set", "--no-dual-clearing", code=1)
-    bank.approve_screening_changes()
-    assert bank.set_up()["plan"] == []
-    bank.screen("set", "--no-dual-clearing")
+def test_setup_restores_the_gateways_switches(banks) -> None:
+    alpha, _ = banks
+    path = alpha.folder / "iso/iso.toml"
+    original = tomllib.loads(path.read_text())
+    alpha.edit("hold_back_hits = true", "hold_back_hits = false", "iso/iso.toml")
+    alpha.edit("safe_refunds = true", "hand_over = false", "iso/iso.toml")
+    alpha.edit("directory = true", "", "iso/iso.toml")
+    alpha.set_up()
+    assert tomllib.loads(path.read_text()) == original
+
+
+def test_setup_refuses_a_network_below_level_10(banks, monkeypatch) -> None:
+    alpha, _ = banks
+    monkeypatch.setattr(Wallet, "level", AsyncMock(return_value=Mock(level=9)))
+    files = alpha.list_files()
+    assert describe_required_upgrade(9) in alpha.fail_setup()
+    assert alpha.list_files() == files
 
 
 def test_plan_shows_what_it_undoes(edited_bank) -> None:
@@ -849,7 +855,8 @@ def test_offline_root_key_signs_a_new_reviewer_and_a_new_asset(network) -> None:
     assert tomllib.loads(gateway_text)["name"] == "Alpha Savings"
     assert json.loads(alpha.public_file.read_text())["name"] == "Alpha Savings"
     assert alpha.set_up()["plan"] == []
-    update, rules = beta.set_up("--password-file", beta.root / "password")["plan"]
+    update, endorsement, rules = beta.set_up(*beta.unlock("Carla Díaz"))["plan"]
+    assert "the limit author" in endorsement
     assert "Alpha Savings" in update
     assert "payments in CHF" in rules
 
@@ -903,25 +910,14 @@ def test_file_cannot_claim_a_branch_of_another_banks_bic(network, monkeypatch) -
     alpha.set_up()
 
 
-def turn_on_four_eyes(bank: Bank) -> None:
-    if "# four_eyes" in (bank.folder / "bank.toml").read_text():
-        bank.edit("# four_eyes", "four_eyes")
-    bank.set_up(*bank.unlock("Anna Meier"))
-
-
-def test_existing_bank_adds_four_eyes_and_a_payer(network) -> None:
+def test_bank_adds_a_payer(network) -> None:
     _, beta = network.prepare(Stage.CHANGED, leaves=Stage.MOVED)
-    account = beta.set_up("--dry-run")["accounts"]["settlement-account"]
-    assert not load_fraud_config(beta.folder / "fraud/fraud.toml").screening_log
-    beta.edit("# four_eyes", 'payers = "Tara"\nfour_eyes')
+    beta.edit('# payers = ["Tara Novak"]', 'payers = "Tara"')
     beta.add("treasurers", "Tara")
-    plan = str(beta.set_up("--dry-run")["plan"])
-    for text in ("alone: the gateway, Tara.", "the limit author", "two reviewers' signatures"):
-        assert text in plan
+    report = beta.set_up(*beta.unlock("Anna Meier"))
+    assert "Let only these pay alone: the gateway, Tara." in report["plan"]
     with beta.connect() as wallet:
-        assert wallet.limit_signers(account) == ()
-        turn_on_four_eyes(beta)
-        assert len(wallet.limit_signers(account)) == 2
+        assert len(wallet.limit_signers(report["accounts"]["settlement-account"])) == 2
     assert beta.set_up()["plan"] == []
 
 
@@ -948,7 +944,6 @@ def test_bank_rotates_its_issuer_and_moves_behind_nat_with_offline_root_keys(
 
 def test_keys_move_to_an_hsm_with_one_line(network, hsm) -> None:
     _, beta = network.prepare(Stage.MOVED)
-    turn_on_four_eyes(beta)
     before = beta.set_up("--dry-run")["accounts"]
     uri = hsm.uri("bank", "KEY").replace(";object=KEY", "")
     beta.edit("# hsm = ", f'hsm = "{uri}"  # ')
@@ -990,3 +985,36 @@ def test_reserve_keeps_its_account_when_its_key_moves_to_an_hsm(network, hsm) ->
     with alpha.connect() as wallet:
         assert wallet.balance(account).keys == (open_signer(config.keystore).key,)
     assert alpha.set_up()["plan"] == []
+
+
+def test_bank_from_before_four_eyes_gets_it_with_the_root_keys_and_one_approver(network) -> None:
+    _, beta = network.prepare(Stage.FOUNDED, leaves=Stage.MOVED)
+    with pytest.MonkeyPatch.context() as patch:  # what release 0.6.0 omitted without `four_eyes`
+        patch.setattr(ledger_plan._Planner, "_plan_payers", Mock(return_value=()))
+        patch.setattr(ledger_plan._Planner, "_plan_limit_author", AsyncMock())
+        patch.setattr(setup_run, "plan_signed_screening", AsyncMock(return_value=[]))
+        accounts = beta.set_up("--password-file", beta.root / "password")["accounts"]
+    plan = beta.set_up("--dry-run")["plan"]
+    for text in ("alone: the gateway.", "the limit author", "two reviewers' signatures"):
+        assert text in str(plan)
+
+    async def collect_signatures(*people: str) -> str:
+        signers = [LocalSigner.from_keystore(beta.keystore(name), "secret") for name in people]
+        async with setup_run.open_setup(beta.folder, None, print) as setup:
+            await setup.plan()
+            return await setup.collect_signatures(setup_run.Signing(signers, False))
+
+    assert asyncio.run(collect_signatures()) == "2 of the root keys and 1 of the approvers"
+    assert asyncio.run(collect_signatures("root-1", "root-2")) == "1 of the approvers"
+    beta.sign_offline(*beta.unlock("Ben"))
+    assert asyncio.run(collect_signatures()) == ""
+    assert beta.set_up("--dry-run")["plan"] == plan  # nothing has been sent
+
+    assert beta.set_up("--no-root-keys")["status"] == "complete"
+
+    with beta.connect() as wallet:
+        assert len(wallet.limit_signers(accounts["settlement-account"])) == 1
+        author = ROLE.decode(wallet.state_record(f"bank-role/2/{LIMIT_AUTHOR}").value)
+    assert author.holder.hex() == accounts["reviewer carla-díaz"]
+    assert load_fraud_config(beta.folder / "fraud/fraud.toml").screening_log
+    assert beta.set_up()["plan"] == []

@@ -23,7 +23,6 @@ def single_node_network(tmp_path: Path) -> Iterator[LocalNetwork]:
     try:
         network.start(NODE, "--json")
         network.wait_ready(NODE)
-        network.raise_level()
         yield network
     finally:
         network.stop()

@@ -58,8 +58,8 @@ def test_printed_command_pays_and_data_survives_a_restart(tmp_path):
         assert "1000012.50" in balance.stdout.replace(",", "")
 
 
-def test_init_can_start_at_the_latest_level(tmp_path):
-    options = f"--members 1 --base-port {find_free_ports(5)} --latest-level --json"
+def test_init_starts_at_the_latest_level(tmp_path):
+    options = f"--members 1 --base-port {find_free_ports(5)} --json"
     result = run_command(f"tallystick network init network {options}", tmp_path)
     assert json.loads(result.stdout)["members"] == ["bank-a"]
     with run_validators(tmp_path / "network") as runner, runner.blocking_wallet("bank-a") as wallet:

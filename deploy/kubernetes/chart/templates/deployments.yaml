@@ -7,7 +7,7 @@ kind: Deployment
 metadata: {{- include "tallystick.metadata" $service | nindent 2 }}
 spec:
   replicas: {{ $service.values.replicas }}
-  strategy:
+  strategy:  # only within one release; the migration hook refuses to mix two
     {{- if eq $.Values.antiAffinity "required" }}
     rollingUpdate: {maxUnavailable: 1, maxSurge: 0}  # an additional pod may fit on no machine
     {{- else }}

@@ -1,5 +1,7 @@
 {{- $args := list "books" "migrate" "--config" "/etc/tallystick/database/books.toml" }}
 {{- $job := dict "root" . "name" "migrate" "values" .Values.migration "secret" "database" "args" $args }}
+# Fails, before Helm changes any pod, while another release uses the database or until the operator
+# has confirmed the upgrade with `bank setup --hub-certified`.
 apiVersion: batch/v1
 kind: Job
 metadata:

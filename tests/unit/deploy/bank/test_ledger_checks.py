@@ -26,7 +26,7 @@ ACCOUNT = Balance(b"s" * 20, 9, 0, {"USD": Decimal(50)}, {}, 2, 1, 3, 2, (GATEWA
 ROOT = replace(ACCOUNT, account=b"r" * 20, amounts={"USD": Decimal(0)})
 ALLOWANCE = SigningAllowance("USD", *map(Decimal, (10, 100, 0, 100)))
 HEALTHY = LedgerState(
-    8, "active", ACCOUNT, ROOT, True, 0, [ALLOWANCE], [CARLA, DEV], {"USD": Decimal(10)}, True
+    "active", ACCOUNT, ROOT, True, 0, [ALLOWANCE], [CARLA, DEV], {"USD": Decimal(10)}, True
 )
 
 
@@ -90,27 +90,18 @@ def test_difference_gives_one_finding_for_its_capability(change, expected):
     assert problem.startswith(expected)
 
 
-def test_level_7_names_controls_that_it_cannot_enforce():
-    problems = list_problems(replace(HEALTHY, level=7))
-    assert {line.partition(":")[0] for line in problems} == {
-        f"WARNING {capability}" for capability in ("send", "screen", "approve")
-    }
-    assert any("Protocol level 7 does not enforce the 24-hour limit" in line for line in problems)
-
-
 @pytest.mark.parametrize(
     ("change", "reviewers", "expected"),
     [
         ({}, (CARLA, DEV), []),
         ({"limit_signers": ()}, (CARLA, DEV), ["ERROR"]),
-        ({"limit_signers": (), "level": 8}, (CARLA, DEV), ["WARNING"]),
         ({}, (CARLA, STRANGER), ["ERROR"]),
     ],
 )
 def test_four_eyes_is_compared_with_the_ledger_and_the_log(change, reviewers, expected):
-    state = replace(HEALTHY, **{"level": 9, "limit_signers": (GATEWAY,)} | change)
+    state = replace(HEALTHY, **{"limit_signers": (GATEWAY,)} | change)
     policy = Policy(Settings(four_eyes=True), {key.hex(): key for key in reviewers})
-    results = check_staff(state, policy, replace(SETTINGS, four_eyes=True), "set up")
+    results = check_staff(state, policy, SETTINGS, "set up")
     findings = [finding for _, finding in results]
     assert [item.severity.name for item in findings if item.subject != "alone"] == expected
     assert findings[0].message.startswith("Anna can pay 10 USD") == bool(change)

@@ -83,13 +83,14 @@ def list_problems(folder, text):
     return raised.value.errors
 
 
-def test_reserve_needs_an_own_branch_safe_refunds_and_a_separate_hsm_token(tmp_path) -> None:
+def test_reserve_needs_an_own_branch_no_funded_returns_and_a_separate_hsm_token(tmp_path) -> None:
     table = format_toml({"reserve": build_reserve_settings("USD", "BANKDEFF", ["beta"])})
-    assert load(tmp_path, f"safe_refunds = true\n{TEXT}{table}").reserve.asset == "USD"
-    problems = list_problems(tmp_path, f'hsm = "x"\n{TEXT}{table.replace("BANK", "CBNK")}')
+    assert load(tmp_path, f"{TEXT}{table}").reserve.asset == "USD"
+    top = 'hsm = "x"\nfund_customer_returns = true\n'
+    problems = list_problems(tmp_path, f"{top}{TEXT}{table.replace('BANK', 'CBNK')}")
     names = {problem.split(": ")[-2] for problem in problems}
-    assert names == {"safe_refunds", "issuer_hsm", "reserve.withdrawal_bic"}
-    assert len(list_problems(tmp_path, f"safe_refunds = true\n{TEXT}[reserve]")) == 5
+    assert names == {"fund_customer_returns", "issuer_hsm", "reserve.withdrawal_bic"}
+    assert len(list_problems(tmp_path, f"{TEXT}[reserve]")) == 5
 
 
 def test_check_reports_a_silent_or_stopped_reserve_service(tmp_path, monkeypatch) -> None:
@@ -141,7 +142,18 @@ def test_amounts_are_normalized_and_defaults_are_safe(tmp_path) -> None:
     settings = load(tmp_path, TEXT)
     (asset,) = settings.asset
     assert (asset.per_day, asset.two_reviewers_above) == ("1000000.00", "100000.00")
-    assert (settings.screening.if_missing, settings.screening.dual_clearing) == ("hold", True)
+    assert settings.screening.if_missing == "hold"
+
+
+@pytest.mark.parametrize(
+    "setting", ["safe_refunds", "four_eyes", "directory", "screening.dual_clearing"]
+)
+def test_control_may_be_absent_or_true_and_nothing_else(tmp_path, setting) -> None:
+    assert load(tmp_path, f"{setting} = true\n{TEXT}") == load(tmp_path, TEXT)
+    for value in ("false", '"true"', "1"):
+        (problem,) = list_problems(tmp_path, f"{setting} = {value}\n{TEXT}")
+        assert f"{setting}: cannot be turned off: " in problem
+        assert problem.endswith("Remove this line, and run `tallystick bank setup`")
 
 
 @pytest.mark.parametrize(
@@ -495,12 +507,11 @@ def test_bank_file_may_be_reformatted_but_has_no_duplicate_keys() -> None:
 @pytest.mark.parametrize(
     ("top", "end", "problem"),
     [
-        ('payers = ["Anna Meier"]', "", "payers: requires four_eyes"),
-        ('four_eyes = true\npayers = "Ana Meier"', "", "did you mean 'Anna Meier'"),
-        ('four_eyes = true\npayers = ["Carla"]', "", "no treasurer or approver"),
+        ('payers = "Ana Meier"', "", "did you mean 'Anna Meier'"),
+        ('payers = ["Carla"]', "", "no treasurer or approver"),
         ('readers = ["carla"]', "", "also in reviewers.Carla"),
         ("", f'[treasurers]\nTara = "{DEV.key.hex()}"', "same name or key"),
-        ("four_eyes = true", "[screening]\ndual_clearing = false", "cannot be false"),
+        ("", "[screening]\ndual_clearing = false", "line 21: screening.dual_clearing: cannot be"),
         ("", "[screening]\nremoval_allowance = 101", "must be 0 to 100"),
     ],
 )

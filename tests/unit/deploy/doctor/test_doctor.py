@@ -53,7 +53,7 @@ def run_doctor(network: Path) -> tuple[Result, dict[str, dict[str, str]]]:
 def test_unreachable_peer_is_reported_with_address(network: Path) -> None:
     _, findings = run_doctor(network)
     port = load_config(network / "nodes" / "bank-a" / "node.toml").peers[0].port
-    assert findings["peer bank-b"]["verdict"] == "look"
+    assert findings["peer bank-b"]["severity"] == "warning"
     assert f"127.0.0.1:{port} does not respond" in findings["peer bank-b"]["says"]
 
 
@@ -61,7 +61,7 @@ def test_damaged_certificate_is_reported_with_exit_code_1(network: Path) -> None
     (network / "nodes" / "bank-a" / "keys" / "tls.crt").write_text("no certificate")
     result, findings = run_doctor(network)
     assert result.exit_code == 1
-    assert findings["configuration"]["verdict"] == "mend"
+    assert findings["configuration"]["severity"] == "error"
     assert findings["certificate"]["says"].startswith("could not be checked")
 
 
@@ -107,7 +107,7 @@ def test_root_owned_files_in_data_folder_are_reported(network: Path) -> None:
         os.chown(path, 4_711, 4_711)
     (node_folder / "data" / "ledger").mkdir()
     _, findings = run_doctor(network)
-    assert findings["owner"]["verdict"] == "mend"
+    assert findings["owner"]["severity"] == "error"
     assert "data/ledger belongs to root" in findings["owner"]["says"]
     assert findings["owner"]["do"].startswith("tallystick node install --config ")
 

@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner, Result
 
-from tallystick.cli.bootstrap.commands import network_app
 from tallystick.cli.edge.commands import edge_app
+from tallystick.common.clock import unix_ms
+from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
 from tallystick.wallet.transport.network_file import NetworkFile
 
 RUNNER = CliRunner()
@@ -20,7 +21,7 @@ RUNNER = CliRunner()
 @pytest.fixture(scope="module")
 def network_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("edge") / "net"
-    assert RUNNER.invoke(network_app, ["init", str(folder)]).exit_code == 0
+    create_network(NetworkPlan(folder), unix_ms())
     return folder
 
 
@@ -175,7 +176,7 @@ def run_nginx_command(network: Path, folder: Path, *args: str) -> Result:
 
 def test_nginx_copies_certificate_without_private_key(tmp_path: Path) -> None:
     network = tmp_path / "net"
-    assert RUNNER.invoke(network_app, ["init", str(network)]).exit_code == 0
+    create_network(NetworkPlan(network), unix_ms())
     certificate = network / "books" / "keys" / "tls.crt"
     certificate_pem = certificate.read_bytes()
     certificate.write_bytes(certificate.with_suffix(".key").read_bytes() + certificate_pem)

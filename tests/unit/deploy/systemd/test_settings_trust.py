@@ -14,7 +14,7 @@ from tallystick.deploy.systemd.service_requirements import (
     build_gateway_service,
 )
 from tallystick.deploy.systemd.settings_trust import check_new_paths
-from tallystick.services.iso.config import load_config as load_gateway
+from tallystick.services.iso.config import load_unconfirmed_config as load_gateway
 from tallystick.services.runtime.books_config import load_config as load_books
 
 GATEWAY_KEY = "wallets/bank-a.keystore.json"

@@ -29,7 +29,7 @@ from tallystick.deploy.systemd.service_requirements import (
 from tallystick.deploy.systemd.unit_files import Service, quote_argument
 from tallystick.node.config import load_config
 from tallystick.services.fraud.config import load_config as load_fraud
-from tallystick.services.iso.config import load_config as load_hub
+from tallystick.services.iso.config import load_unconfirmed_config as load_hub
 from tallystick.services.relay.config import load_config as load_relay
 from tallystick.services.reserve.config import load_config as load_reserve
 from tallystick.services.runtime.books_config import load_config as load_books
