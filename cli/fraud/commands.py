@@ -32,6 +32,7 @@ from tallystick.services.fraud.config import (
     load_feature_settings,
     query_books,
 )
+from tallystick.services.fraud.features import VERSION
 from tallystick.services.fraud.history.reader import parse_start_time, read_history
 from tallystick.services.fraud.model_approval import (
     ApprovalState,
@@ -57,13 +58,7 @@ Ledger = Annotated[
     ),
 ]
 Features = Annotated[
-    int | None,
-    typer.Option(
-        min=1,
-        max=2,
-        help="Version of the features; 2 is recommended. The default is 2 with --history, or if "
-        "fraud.toml sets `thresholds` or `customers`, and otherwise 1.",
-    ),
+    int, typer.Option(min=VERSION, max=VERSION, help="Version of the features to train on.")
 ]
 
 
@@ -117,15 +112,13 @@ def train(
     people: People = 600,
     populations: Annotated[
         int,
-        typer.Option(
-            "--populations", "--towns", min=1, max=100, help="Number of synthetic populations."
-        ),
+        typer.Option(min=1, max=100, help="Number of synthetic populations."),
     ] = 3,
     seed: Annotated[
         int, typer.Option(min=0, max=900_000, help="Random seed for the synthetic populations.")
     ] = 0,
     as_json: Json = False,
-    features: Features = None,
+    features: Features = VERSION,
     history: files.History = None,
     *,
     options: files.FileOptions,
@@ -146,28 +139,24 @@ def train(
     request = TrainingRequest(
         size=DatasetSize(days, people, populations),
         seed=seed,
-        features=features,
         uses_synthetic=not no_synthetic,
         uses_ledger=ledger,
         history=history,
         history_options=options,
         before=before,
     )
-    model, version, source, state = train_and_sign(settings, request, name, signer)
+    model, source, state = train_and_sign(settings, request, name, signer)
     print_result(
         as_json,
-        _approval_state_to_json(state) | {"model": model, "features": version},
+        _approval_state_to_json(state) | {"model": model, "features": features},
         f"{model}: trained by {name}",
         f"Training data: {source}.",
         f"Model card: {settings.models / model / 'card.md'}",
         f"A second person must approve it: tallystick fraud approve {model[:12]} --as NAME "
         f"--keystore FILE{format_config_option(config)}",
     )
-    if features is None and version == 1 and not as_json:
-        typer.echo("note: this is a version 1 model; --features 2 detects more fraud", err=True)
 
 
-@fraud_app.command("judge", hidden=True)
 @fraud_app.command("evaluate")
 def evaluate(
     model: Model,
@@ -222,7 +211,6 @@ def approve(
     _record_decision("approved", model, name, keystore, config, password_file, as_json)
 
 
-@fraud_app.command("back", hidden=True)
 @fraud_app.command("rollback")
 def rollback(
     name: As,

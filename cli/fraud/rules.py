@@ -35,29 +35,6 @@ Bank = Annotated[
 ]
 
 
-@monitoring_app.command("init")
-def init(
-    file: RuleFile,
-    bank: Annotated[int, typer.Option(min=0, help="Your bank's number on the network.")],
-    asset: Annotated[str, typer.Option(help="The asset that the rules apply to.")] = "USD",
-    legal_threshold: Annotated[
-        str, typer.Option(help="The legal reporting threshold. All amounts are scaled to it.")
-    ] = "10000",
-    config: Config = DEFAULT_CONFIG,
-    as_json: Json = False,
-) -> None:
-    """Write a commented file with five starter rules. An existing file is never replaced."""
-    with _list_rule_errors():
-        content = _load_workspace(config).build_starter_file(bank, asset, legal_threshold)
-        write_output(file, content, private=True, replace=False)
-    print_result(
-        as_json,
-        {"file": str(file)},
-        f"Wrote five starter rules to {file}.",
-        f"Test them with: tallystick fraud rules backtest {file}",
-    )
-
-
 @monitoring_app.command("variables")
 def variables(as_json: Json = False) -> None:
     """List the variables that a rule's conditions can test."""

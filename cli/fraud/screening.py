@@ -17,14 +17,15 @@ from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError, format_error
 from tallystick.deploy.bank.layout import BankFolder
+from tallystick.deploy.bank.settings import REMOVAL_ALLOWANCE_MAX
 from tallystick.deploy.compliance.fraud_folder import DEFAULT_CONFIG
 from tallystick.deploy.systemd.service_users import find_bank
 from tallystick.services.compliance.cases.blocked_amount_queries import (
     BlockedAmount,
     list_blocked_amounts,
 )
-from tallystick.services.compliance.screening.hits import set_dual_approval_to_clear
 from tallystick.services.compliance.screening.lists import ListVersion
+from tallystick.services.compliance.screening.signed_log import NOT_STARTED
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.config import FraudConfig, load_config
@@ -51,8 +52,7 @@ _IMPORTED = (
 )
 _FREEZE_PENDING = (
     "A freeze is not in force yet: a payment of a frozen customer may still settle. If this lasts, "
-    "check that the gateway and the fraud service are running, and that no service runs an earlier "
-    "release."
+    "check that the gateway and the fraud service are running."
 )
 
 screening_app = command_group("Import sanctions lists, and check names against them.")
@@ -194,6 +194,9 @@ def status(
         config, bank, read_status
     )
     problem = screening_status.describe_problem(unix_ms())
+    warnings = _list_stale_warnings(versions)
+    if versions and not screening_status.has_log:
+        warnings += (NOT_STARTED,)
     lists = list(map(_list_version_to_json, versions))
     hit_counts = ", ".join(f"{count:,} {state}" for state, count in screening_status.hits.items())
     if dormant_count := screening_status.dormant_count:
@@ -209,7 +212,7 @@ def status(
             "unnamed_accounts": unnamed_count,
             "problem": problem or None,
             "unprotected": gaps,
-            "warnings": _list_stale_warnings(versions),
+            "warnings": warnings,
         },
         *map(_format_list_version, versions),
         problem or "The whole directory has been screened against these lists.",
@@ -217,7 +220,7 @@ def status(
         *([] if are_frozen else [_FREEZE_PENDING]),
         f"Hits: {hit_counts}.",
         f"Accounts that cannot be screened because the directory has no name: {unnamed_count:,}.",
-        *(f"warning: {warning}" for warning in _list_stale_warnings(versions)),
+        *(f"warning: {warning}" for warning in warnings),
         *(f"warning: {gap} See `tallystick compliance check`." for gap in gaps),
     )
     raise typer.Exit(1 if problem else 0)
@@ -288,28 +291,43 @@ def check(
     raise typer.Exit(EXIT_HIT if matches else 0)
 
 
-@screening_app.command("set")
-def set_(
-    dual_clearing: Annotated[
-        bool,
-        typer.Option(
-            "--dual-clearing/--no-dual-clearing", help="Whether two officers must clear a hit."
+@screening_app.command("set-reviewers")
+def set_reviewers(
+    reviewers: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="NAME=KEY...", help="Every reviewer, with the public key from `keys new`."
         ),
     ],
     bank: Bank = None,
+    removal_allowance: Annotated[
+        int,
+        typer.Option(
+            min=0,
+            max=REMOVAL_ALLOWANCE_MAX,
+            help="How many list entries imports may remove or alter between two signed removals.",
+        ),
+    ] = 0,
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
 ) -> None:
-    """Change how your bank reviews sanctions hits. The access log records the change."""
+    """Name the reviewers who sign screening decisions, at a bank without a bank.toml. This starts
+    the signed log, or replaces a lost one, and pins it in fraud.toml. Repeat the command after you
+    change the screening settings in that file.
+    """
+    from tallystick.deploy.compliance.screening_log import appoint_reviewers, parse_reviewers
 
-    async def store_setting(books: Books, bank_id: int, _: FraudConfig) -> None:
-        await books.database.write_durably(
-            set_dual_approval_to_clear, bank_id, dual_clearing, unix_ms()
-        )
-
-    _run_for_bank(config, bank, store_setting)
-    officers = "Two officers" if dual_clearing else "One officer"
-    print_result(as_json, {"dual_clearing": dual_clearing}, f"{officers} must clear each hit.")
+    if find_bank(_locate_config(config).resolve()) is not None:
+        fail("this bank has a bank.toml; edit its [reviewers], and run `tallystick bank setup`")
+    keys = parse_reviewers(reviewers)
+    appoint = partial(appoint_reviewers, path=config, reviewers=keys, allowance=removal_allowance)
+    pin, warnings = _run_for_bank(config, bank, appoint)
+    print_result(
+        as_json,
+        {"reviewers": list(keys), "pin": pin, "warnings": warnings},
+        f"Two of these reviewers sign each screening decision: {', '.join(keys)}.",
+        *(f"warning: {warning}" for warning in warnings),
+    )
 
 
 @screening_app.command("reopen")
@@ -386,14 +404,19 @@ def _run_for_bank(
     """Run `operation` with the books database and the bank's number, or exit with its error."""
     from tallystick.services.fraud.screening.bank_session import run_for_bank
 
-    if config == DEFAULT_CONFIG and not config.exists() and _BANK_FOLDER_CONFIG.exists():
-        config = _BANK_FOLDER_CONFIG
+    config = _locate_config(config)
     if not bank and find_bank(config.resolve()) is None:  # the service may screen for several
         raise typer.BadParameter("required outside a bank's folder", param_hint="'--bank'")
     try:
         return run_for_bank(load_config(config), bank or "", operation)
     except (OSError, OperationalError) as error:
         fail(". ".join(filter(None, (format_error(error), consequence))))
+
+
+def _locate_config(config: Path) -> Path:
+    """Return the path of fraud.toml, which a bank's folder has in a subfolder."""
+    is_in_bank = config == DEFAULT_CONFIG and not config.exists() and _BANK_FOLDER_CONFIG.exists()
+    return _BANK_FOLDER_CONFIG if is_in_bank else config
 
 
 def _list_stale_warnings(versions: list[ListVersion]) -> tuple[str, ...]:

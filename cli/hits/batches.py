@@ -57,8 +57,7 @@ def clear_batch(
 ) -> None:
     """Show up to 100 open hits, and clear all of them with one reason.
 
-    If your bank requires dual approval, a second officer must clear the same hits. With `four_eyes`
-    in bank.toml, each signs the batch once with --keystore.
+    Two reviewers must clear the same hits, and each signs the batch once with --keystore.
     """
     _decide_batch(holder, hits, reason, is_clearance=True, yes=yes, json=json)
 

@@ -134,8 +134,8 @@ def clear(
     """Clear a sanctions hit as a false positive. The cleared party's payments proceed, including
     any blocked incoming payments.
 
-    Requires an officer's personal token. If your bank requires dual approval, a second compliance
-    officer must also run the command. With `four_eyes` in bank.toml, each signs with --keystore.
+    Requires an officer's personal token. Two reviewers must run the command, and each signs with
+    --keystore.
     """
     _run_hit_decision(reader, case, hit, "cleared", reason, reverse=reverse, json=json)
 
@@ -179,8 +179,8 @@ def return_(
 ) -> None:
     """Return an incoming payment blocked by a confirmed sanctions hit. The payer is not told why.
 
-    Requires an officer's personal token. If your bank requires dual approval, a second compliance
-    officer must also run the command. With `four_eyes` in bank.toml, each signs with --keystore.
+    Requires an officer's personal token. Two reviewers must run the command, and each signs with
+    --keystore.
     """
     _run_payment_decision(reader, (case, hit, payment), reason, is_return=True, json=json)
 
@@ -197,8 +197,8 @@ def waive(
 ) -> None:
     """Waive the requirement to block, reject or return a payment, so that its case can be closed.
 
-    Requires an officer's personal token. If your bank requires dual approval, a second compliance
-    officer must also run the command. With `four_eyes` in bank.toml, each signs with --keystore.
+    Requires an officer's personal token. Two reviewers must run the command, and each signs with
+    --keystore.
     """
     _run_payment_decision(reader, (case, hit, payment), reason, is_return=False, json=json)
 

@@ -26,8 +26,6 @@ class TrainingRequest:
 
     size: DatasetSize
     seed: int
-    features: int | None
-    """The version of the features. None selects it by the data and the settings."""
     uses_synthetic: bool
     uses_ledger: bool
     history: Path | None
@@ -39,7 +37,6 @@ class TrainedModel(NamedTuple):
     """A model that awaits approval."""
 
     name: str
-    features: int
     data_description: str
     state: ApprovalState
 
@@ -51,20 +48,17 @@ def train_and_sign(
     # Training is slow, so check first that its result can be signed and recorded.
     check_signer(settings.keys, author, signer)
     read_approval_state(settings.models, settings.keys, settings.trusted_until)
-    # An earlier release had only version 1, and its commands must give the same scores.
-    default_version = 2 if request.history or settings.thresholds or settings.customers else 1
-    version = request.features or default_version
     real_examples = _load_training_examples(
         settings, request.uses_ledger, request.history, request.history_options, request.before
     )
     synthetic_size = request.size if request.uses_synthetic else None
-    examples, source = combine_training_data(synthetic_size, request.seed, version, *real_examples)
-    model = build_model(settings.models, examples, source, request.size, version)
+    examples, source = combine_training_data(synthetic_size, request.seed, *real_examples)
+    model = build_model(settings.models, examples, source, request.size)
     state = record_decision(
         settings.models, settings.keys, "made", model, author, signer, settings.trusted_until
     )
     share_directories(settings, settings.models)
-    return TrainedModel(model, version, source, state)
+    return TrainedModel(model, source, state)
 
 
 def _load_training_examples(

@@ -2,10 +2,9 @@
 the payment.
 
 An attestation names the payment by its digest, so it is not valid for any other payment. It holds
-a score, or from protocol level 4 an assessment: the score, whether screening found a hit, and
-whether a monitoring rule holds the payment. It never holds a name, a list entry or a rule. Repeated
-requests for a payment return the same bytes for five minutes, unless its screening result has
-changed.
+an assessment: the score, whether screening found a hit, and whether a monitoring rule holds the
+payment. It never holds a name, a list entry or a rule. Repeated requests for a payment return the
+same bytes for five minutes, unless its screening result has changed.
 """
 
 import asyncio
@@ -58,8 +57,7 @@ class _CachedAttestation(Struct, gc=False):
     raw: bytes
     until_ms: int
     """The end of its reuse. An assessment can stay valid on the ledger for longer."""
-    scored: ScoredPayment | None
-    assessed: PaymentResults | None
+    assessed: PaymentResults
 
 
 class ScoreAttester:
@@ -111,7 +109,7 @@ class ScoreAttester:
         """
         attestation = self.get_cached_attestation(payer, payment, now_ms)
         cache_entry = self._cache.get((payer, id_suffix(payment)))
-        if attestation is None or cache_entry is None or cache_entry.assessed is None:
+        if attestation is None or cache_entry is None:
             return attestation
         previous_results = cache_entry.assessed
         if previous_results.screened and previous_results.screened.is_hit:
@@ -127,25 +125,16 @@ class ScoreAttester:
         None if it is no longer cached.
         """
         cached = self._cache.get((payment.payer, payment.digest_end))
-        return None if cached is None or cached.until_ms < payment.time_ms else cached.scored
+        return (
+            None if cached is None or cached.until_ms < payment.time_ms else cached.assessed.scored
+        )
 
     def was_screened_without_hit(self, payment: ObservedPayment) -> bool:
         """Return whether a payment was screened without a hit shortly before it was ordered."""
         cached = self._cache.get((payment.payer, payment.digest_end))
-        if cached is None or cached.assessed is None or cached.until_ms < payment.time_ms:
+        if cached is None or cached.until_ms < payment.time_ms:
             return False
         return cached.assessed.screened is not None and not cached.assessed.screened.is_hit
-
-    def attest_score(self, payment: TxDigest, scored: ScoredPayment) -> bytes:
-        """Sign a payment's fraud score, and return it as an encoded attestation transaction.
-
-        Its validity starts at the scored payment's time, so the local clock is irrelevant.
-        """
-        observed, value = scored.payment, scored.score
-        draft = self._build_attestation(
-            payment, Subject.SCORE, value, scored.model.digest, observed.time_ms
-        )
-        return self._sign_and_cache(observed.payer, draft, observed.time_ms, scored)
 
     def attest_assessment(self, results: PaymentResults, now_ms: int) -> bytes:
         """Sign a payment's assessment, and return it as an encoded attestation transaction.
@@ -170,7 +159,7 @@ class ScoreAttester:
         if screening is not None and screening.is_possible_match:
             value |= POSSIBLE_MATCH
         draft = replace(draft, value=value, valid_until_ms=results.valid_until_ms)
-        return self._sign_and_cache(results.payer, draft, now_ms, scored_payment, results)
+        return self._sign_and_cache(draft, now_ms, results)
 
     async def sign_key_proof(self, validator_id: int | None, until_ms: int) -> bytes:
         """Return an `Exchange.key_proof` for one validator, or for any if its id is unknown."""
@@ -218,21 +207,12 @@ class ScoreAttester:
             valid_for_ms=self.validity_ms,
         )
 
-    def _sign_and_cache(
-        self,
-        payer: bytes,
-        draft: Attest,
-        now_ms: int,
-        scored_payment: ScoredPayment | None,
-        results: PaymentResults | None = None,
-    ) -> bytes:
+    def _sign_and_cache(self, draft: Attest, now_ms: int, results: PaymentResults) -> bytes:
         """Encode and cache an attestation. An external signer adds its signature later."""
         attestation = encode(draft) if self._is_external else self._sign(draft)
         until_ms = min(now_ms + self.validity_ms, draft.valid_until_ms)
-        cache_entry = _CachedAttestation(
-            TxDigest(draft.id), attestation, until_ms, scored_payment, results
-        )
-        self._cache.put((payer, id_suffix(draft.id)), cache_entry)
+        cache_entry = _CachedAttestation(TxDigest(draft.id), attestation, until_ms, results)
+        self._cache.put((results.payer, id_suffix(draft.id)), cache_entry)
         if self._is_external:
             self._unsigned.put(attestation, cache_entry)
         return attestation

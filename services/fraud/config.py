@@ -24,7 +24,7 @@ from tallystick.services.runtime.books_database import open_books_reader
 KEY_BYTES: Final = 33
 T = TypeVar("T")
 _ACCOUNT: Final = re.compile(r"[0-9a-fA-F]{40}")
-_KEY: Final = re.compile(r"0[23][0-9a-fA-F]{64}")
+PUBLIC_KEY: Final = re.compile(r"0[23][0-9a-fA-F]{64}")
 _PERCENT: Final = re.compile(r"([0-9]{1,3})\s?%")
 
 SCORE_VALIDITY_MS: Final = 300_000
@@ -123,7 +123,7 @@ class FraudConfig:
     """
     screening_log: dict[str, str] = field(default_factory=dict)
     """By bank number: the hash of an entry that its log of signed screening decisions must have.
-    `bank setup` maintains it.
+    `bank setup` or `fraud screening set-reviewers` maintains it.
     """
 
     @property
@@ -236,7 +236,7 @@ def _find_config_errors(config: FraudConfig) -> list[str]:
     errors = [
         f"people: the key of {name!r} must be {KEY_BYTES * 2} hex digits starting with 02 or 03"
         for name, key in config.people.items()
-        if not _KEY.fullmatch(key)
+        if not PUBLIC_KEY.fullmatch(key)
     ]
     if len(set(config.people.values())) < len(config.people):
         errors.append(
@@ -273,7 +273,7 @@ def _find_monitoring_errors(banks: tuple[MonitoredBank, ...]) -> list[str]:
             f"{context}.officers: the key of {name!r} must be {KEY_BYTES * 2} hex digits starting "
             "with 02 or 03"
             for name, key in entry.officers.items()
-            if not _KEY.fullmatch(key)
+            if not PUBLIC_KEY.fullmatch(key)
         ]
         key_count = len(set(entry.officers.values()))
         if key_count < 2 or key_count < len(entry.officers):

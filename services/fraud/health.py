@@ -10,6 +10,7 @@ from prometheus_client.registry import Collector
 from tallystick.common.clock import unix_ms
 from tallystick.services.database.tables.fraud import Health
 from tallystick.services.fraud.screening.metrics import ScreeningStatus
+from tallystick.services.runtime.level_wait import LevelWait
 
 UNABLE_TO_ASSESS: Final = 1_000_000
 """The impairment of an instance without any validator, or without its signer, lists or rules."""
@@ -21,6 +22,8 @@ ALERT_COUNT_INTERVAL_MS: Final = 3_600_000
 class FraudServiceStatus(Collector):
     """The fraud service's readiness, progress and counters."""
 
+    level_wait: LevelWait | None = None
+    """Keeps a running service idle until the network has the required protocol level."""
     blocked_reason: str = ""
     """Why reading or writing is currently blocked, or empty if it is not."""
     is_caught_up: bool = False
@@ -77,6 +80,8 @@ class FraudServiceStatus(Collector):
     @property
     def instance_causes(self) -> list[str]:
         """The reasons why this instance is not ready, other than its connections."""
+        if self.level_wait is not None and self.level_wait.problem:
+            return [self.level_wait.problem]
         has_list_error = self.lacks_lists or self.screening.list_error
         causes = (
             "" if self.is_caught_up else "still catching up with the ledger",

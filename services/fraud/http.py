@@ -50,7 +50,7 @@ class FraudHttpServer(HealthServer):
 @ROUTES.add("scores", f"POST {PATH}", None)
 async def score_payments(request: web.Request) -> web.Response:
     """Handle a node's msgpack-encoded request to score payments, and respond with signed
-    scores. Some payments may be left unscored.
+    assessments. Some payments may be left unscored.
     """
     server = cast("FraudHttpServer", request.app[SERVER])
     if server.score_handler is None or server.status.is_standby:
@@ -65,7 +65,6 @@ async def score_payments(request: web.Request) -> web.Response:
         scores = await server.score_handler.score_payments(
             score_request.payments,
             score_request.now_ms,
-            score_request.assess,
             score_request.required,
             WAIT_SHARE * score_request.wait_ms / 1_000,
             score_request.payee_credentials,

@@ -1,6 +1,6 @@
 """Assesses the payments that the ledger held while this service was down.
 
-From level 8, such an assessment releases a hold that only its absence caused. The ledger decides
+Such an assessment releases a hold that only its absence caused. The ledger decides
 that (`contracts.pause_control`), so the attester's key can lift no other hold.
 """
 

@@ -13,7 +13,6 @@ import msgspec
 from msgspec import Struct
 
 from tallystick.services.fraud.evaluation import Rank, rank_by_amount, rank_by_rules
-from tallystick.services.fraud.features import VERSION
 from tallystick.services.fraud.ledger_examples import interleave_examples
 from tallystick.services.fraud.model_card import format_model_card
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
@@ -28,7 +27,6 @@ from tallystick.services.fraud.scenario_evaluation import (
     evaluate_rankings,
 )
 from tallystick.services.fraud.scorer import PaymentScorer
-from tallystick.services.fraud.synthetic.dataset import generate_payments
 from tallystick.services.fraud.synthetic.isolated_cases import EvaluationPopulation
 from tallystick.services.fraud.synthetic.varied_towns import generate_varied_payments
 from tallystick.services.fraud.training_examples import Example, build_examples
@@ -49,13 +47,11 @@ class DatasetSize(Struct, frozen=True):
     towns: int = 3
 
 
-def generate_synthetic_examples(
-    size: DatasetSize, seed: int, feature_version: int = VERSION
-) -> list[Example]:
+def generate_synthetic_examples(size: DatasetSize, seed: int) -> list[Example]:
     """Generate training examples from the payments of simulated customer populations, in
     chronological order.
 
-    Version 2 features look back a month, so its towns run for twice `size.days`.
+    The features look back a month, so the towns run for twice `size.days`.
     """
     if seed + size.towns > EVALUATION_SEED:
         raise ValueError(
@@ -64,11 +60,7 @@ def generate_synthetic_examples(
         )
     examples: list[Example] = []
     for population_seed in range(seed, seed + size.towns):
-        payments = (
-            generate_payments(population_seed, size.days, size.people)
-            if feature_version == 1
-            else generate_varied_payments(population_seed, 2 * size.days, size.people)
-        )
+        payments = generate_varied_payments(population_seed, 2 * size.days, size.people)
         examples.extend(build_examples(payments))
     return sorted(examples, key=lambda example: example.time_ms)
 
@@ -76,7 +68,6 @@ def generate_synthetic_examples(
 def combine_training_data(
     size: DatasetSize | None,
     seed: int,
-    feature_version: int,
     ledger: Sequence[Example] | None,
     history: Sequence[Example] | None,
 ) -> tuple[list[Example], str]:
@@ -86,8 +77,8 @@ def combine_training_data(
     datasets: list[Sequence[Example]] = []
     descriptions = []
     if size is not None:
-        days = size.days if feature_version == 1 else 2 * size.days
-        datasets.append(generate_synthetic_examples(size, seed, feature_version))
+        days = 2 * size.days
+        datasets.append(generate_synthetic_examples(size, seed))
         descriptions.append(
             f"{size.towns} synthetic towns of {size.people} people over {days} days, "
             f"from seed {seed}"
@@ -115,7 +106,6 @@ def build_model(
     examples: Sequence[Example],
     source: str,
     size: DatasetSize,
-    feature_version: int = VERSION,
 ) -> str:
     """Train, evaluate and save a model, and return its name. Raise `OperationalError` if there are
     too few examples.
@@ -123,7 +113,7 @@ def build_model(
     Evaluation never uses more than the default data set size, so that model cards remain
     comparable.
     """
-    training = train_model(examples, feature_version)
+    training = train_model(examples)
     default_size = DatasetSize()
     evaluation_size = DatasetSize(
         min(size.days, default_size.days),

@@ -44,12 +44,12 @@ def select_limit_holds(
     }
 
 
-def decode_payments(raws: Sequence[bytes], assess: bool) -> list[tuple[bytes, Outgoing]]:
-    """Return the transactions that get an assessment, or without `assess` a score."""
+def decode_payments(raws: Sequence[bytes]) -> list[tuple[bytes, Outgoing]]:
+    """Return the transactions that get an assessment."""
     return [
         (raw, transaction)
         for raw, transaction in zip(raws, map(TRANSACTION.decode, raws), strict=True)
-        if isinstance(transaction, Outgoing) and (assess or isinstance(transaction, Payment))
+        if isinstance(transaction, Outgoing)
     ]
 
 
@@ -57,15 +57,15 @@ def describe_payment(digest: TxDigest, payment: Outgoing, bank: int) -> PaymentT
     """Return what screening needs to know about a payment that `bank` makes."""
     legs = own_legs(payment)
     asset = legs[0].asset
-    counterparties = tuple(collect_accounts(payment, True) - {payment.account})
+    counterparties = tuple(collect_accounts(payment) - {payment.account})
     amount_minor = sum(leg.amount_minor for leg in legs if leg.asset == asset)
     return PaymentToScreen(
         digest, bank, payment.account, payment.id, counterparties, asset, amount_minor
     )
 
 
-def collect_accounts(payment: Outgoing, with_counterparties: bool) -> set[bytes]:
-    """Return the payer's account, and optionally those of all other parties."""
+def collect_accounts(payment: Outgoing) -> set[bytes]:
+    """Return the payer's account and those of all other parties."""
     legs = signed_legs(payment)
     party_accounts = (account for leg in legs for account in (leg.debtor, leg.creditor))
-    return {payment.account, *party_accounts} if with_counterparties else {payment.account}
+    return {payment.account, *party_accounts}

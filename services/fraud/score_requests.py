@@ -15,7 +15,6 @@ from sqlalchemy import Connection
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.payment_events import own_legs
-from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.ids import TxDigest
@@ -58,7 +57,7 @@ from tallystick.services.fraud.screening.screener import Screener
 from tallystick.wallet.core.payee_credential import PayeeCredential
 
 TIME_BUDGET_S: Final = 0.035
-"""Time budget for a request that does not state its wait. Earlier releases wait at least 50 ms."""
+"""Time budget for a request that does not state its wait."""
 WAIT_SHARE: Final = 0.8
 """The part of a node's wait that is spent on its request. The response needs the rest."""
 BOOKS_LAG_MS_MAX: Final = 30_000
@@ -178,19 +177,17 @@ class ScoreRequestHandler:
         self,
         raw_transactions: Sequence[bytes],
         now_ms: int,
-        assess: bool = False,
         required: Collection[int] = (),
         budget_s: float = 0,
         payee_credentials: Mapping[int, str] | None = None,
         deferred: set[bytes] | None = None,
         failed: set[bytes] | None = None,
     ) -> list[bytes]:
-        """Return signed attestations for as many of these payments as the time budget allows.
+        """Return signed assessments for as many of these payments as the time budget allows.
 
-        With `assess`, each is an assessment, and otherwise a score. Payments whose payer is not yet
-        in the books database are skipped. So are payments with an invalid signature, which would
-        otherwise affect the scores of the payer's later payments. `required` and
-        `payee_credentials` are as in `Question`.
+        Payments whose payer is not yet in the books database are skipped. So are payments with an
+        invalid signature, which would otherwise affect the scores of the payer's later payments.
+        `required` and `payee_credentials` are as in `Question`.
 
         A caller that can ask again passes `deferred`. It receives the payments that would lack a
         result only because the books are behind or a new list is loading. `failed` receives those
@@ -198,13 +195,12 @@ class ScoreRequestHandler:
         """
         budget_s = budget_s or TIME_BUDGET_S
         deadline_s = time.monotonic() + budget_s
-        if deferred is not None and assess and self._screener and self._screener.is_catching_up:
+        if deferred is not None and self._screener and self._screener.is_catching_up:
             deferred.update(raw_transactions)
             return []
-        payments = decode_payments(raw_transactions, assess)
+        payments = decode_payments(raw_transactions)
         self._trace_assessment(payment.id for _, payment in payments)
-        has_parties = assess or any(parse_uetr_id(payment.id) for _, payment in payments)
-        account_info = await self._load_accounts([item for _, item in payments], has_parties)
+        account_info = await self._load_accounts([item for _, item in payments])
         local_payments = []
         for raw, payment in payments:
             if (payer := account_info.get(payment.account)) is None:
@@ -224,23 +220,18 @@ class ScoreRequestHandler:
         slice_size = choose_slice_size(budget_s)
         for start in range(0, len(local_payments), slice_size):
             verified = self._verify_payments(local_payments[start : start + slice_size])
-            screening_results: Mapping[bytes, ScreeningResult] | None = None
-            customers: CustomerLookup | None = None
-            if assess:
-                outages: set[bytes] = set()
-                verified, screening_results = await self._screen_or_defer(
-                    verified, credential_by_raw, account_info, now_ms, deadline_s, deferred, outages
-                )
-                customers, screening_results = await self._load_customers(
-                    verified, screening_results, outages
-                )
-                if failed is not None:
-                    outages -= screening_results.keys()
-                    raws = {body.raw for body, _ in verified if body.digest in outages}
-                    failed |= raws & required_payments
-                    verified = [(body, item) for body, item in verified if body.raw not in failed]
-            elif has_parties:
-                customers, _ = await self._load_customers(verified, {}, set())
+            outages: set[bytes] = set()
+            verified, screening_results = await self._screen_or_defer(
+                verified, credential_by_raw, account_info, now_ms, deadline_s, deferred, outages
+            )
+            customers, screening_results = await self._load_customers(
+                verified, screening_results, outages
+            )
+            if failed is not None:
+                outages -= screening_results.keys()
+                raws = {body.raw for body, _ in verified if body.digest in outages}
+                failed |= raws & required_payments
+                verified = [(body, item) for body, item in verified if body.raw not in failed]
             payments_by_digest = {body.digest: payment for body, payment in verified}
             digests = {body.digest for body, _ in verified if body.raw in required_payments}
             await self._store.add(payments_by_digest, self._ledger_time_ms(now_ms))
@@ -256,12 +247,10 @@ class ScoreRequestHandler:
         """Record a span without a duration, because a hit takes longer than a clear result."""
         record_step("assess payment", lambda: load_traces(self._primary.database, ids))
 
-    async def _load_accounts(
-        self, payments: Iterable[Outgoing], with_counterparties: bool = True
-    ) -> Mapping[bytes, Payer]:
+    async def _load_accounts(self, payments: Iterable[Outgoing]) -> Mapping[bytes, Payer]:
         """Return at least those accounts of these payments that the books have."""
         account_info = self._payers
-        accounts = (collect_accounts(payment, with_counterparties) for payment in payments)
+        accounts = map(collect_accounts, payments)
         if missing := {item for group in accounts for item in group if item not in account_info}:
             self._indexed_ms, indexed_accounts = await self._books.run_query(
                 lambda snapshot: (snapshot.as_of.time_ms, fetch_payers(snapshot, missing))
@@ -343,7 +332,7 @@ class ScoreRequestHandler:
 
     async def _read_customers(self, payments: Collection[Outgoing]) -> CustomerLookup:
         ids = {payment.id for payment in payments}
-        accounts = {account for payment in payments for account in collect_accounts(payment, True)}
+        accounts = {account for payment in payments for account in collect_accounts(payment)}
         return await self._primary.run_query(CustomerLookup, ids, accounts)
 
     def _ledger_time_ms(self, now_ms: int) -> int:
@@ -376,12 +365,12 @@ class ScoreRequestHandler:
         payments: Mapping[TxDigest, Outgoing],
         account_info: Mapping[bytes, Payer],
         now_ms: int,
-        screening_results: Mapping[bytes, ScreeningResult] | None,
+        screening_results: Mapping[bytes, ScreeningResult],
         required_digests: Container[TxDigest],
         customers: CustomerLookup | None,
         recorded: Mapping[TxDigest, Assessment],
     ) -> list[bytes]:
-        """Score the payments and sign their assessments, or only scores without screening results.
+        """Score the payments and sign their assessments.
 
         A payment with several legs gets the highest of their scores, and is held if any leg is.
 
@@ -401,7 +390,7 @@ class ScoreRequestHandler:
         held_digests.update(digest for digest in recorded if recorded[digest].monitoring_hold)
         legs_with_features: list[tuple[ObservedPayment, Features]] = []
         for digest, payment in payments.items():
-            screening = None if screening_results is None else screening_results.get(digest)
+            screening = screening_results.get(digest)
             attestation = self._attester.get_rescreened_attestation(
                 payment.account, digest, screening, now_ms, digest in held_digests
             )
@@ -410,9 +399,7 @@ class ScoreRequestHandler:
                 continue
             for leg in legs[digest]:
                 legs_with_features.append((leg, self._compute_features(leg)))
-                if screening_results is not None and self._monitor.should_hold(
-                    leg, self._rule_in_flight
-                ):
+                if self._monitor.should_hold(leg, self._rule_in_flight):
                     held_digests.add(digest)
             digests.append(digest)
 
@@ -422,21 +409,18 @@ class ScoreRequestHandler:
             scored_payment = scores.get(digest)
             if scored_payment and (floor := recorded.get(digest, NOT_ASSESSED).score):
                 scored_payment = replace(scored_payment, score=max(floor, scored_payment.score))
-            if screening_results is not None:
-                bank = account_info[payer].bank
-                is_monitored = customers is not None and bank in self._monitor.active
-                monitoring_result = digest in held_digests or (False if is_monitored else None)
-                until_ms = payments[digest].valid_until_ms
-                screening = screening_results.get(digest)
-                if digest in required_digests:
-                    until_ms = min(until_ms, now_ms + self._attester.validity_ms)
-                results = PaymentResults(
-                    digest, payer, scored_payment, screening, monitoring_result, until_ms
-                )
-                if any(part is not None for part in (scored_payment, screening, monitoring_result)):
-                    attestations.append(self._attester.attest_assessment(results, now_ms))
-            elif scored_payment is not None:
-                attestations.append(self._attester.attest_score(digest, scored_payment))
+            bank = account_info[payer].bank
+            is_monitored = customers is not None and bank in self._monitor.active
+            monitoring_result = digest in held_digests or (False if is_monitored else None)
+            until_ms = payments[digest].valid_until_ms
+            screening = screening_results.get(digest)
+            if digest in required_digests:
+                until_ms = min(until_ms, now_ms + self._attester.validity_ms)
+            results = PaymentResults(
+                digest, payer, scored_payment, screening, monitoring_result, until_ms
+            )
+            if any(part is not None for part in (scored_payment, screening, monitoring_result)):
+                attestations.append(self._attester.attest_assessment(results, now_ms))
         return attestations
 
     def _score_highest_legs(

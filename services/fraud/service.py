@@ -28,6 +28,7 @@ from tallystick.server.process.watchdog import notify_ready
 from tallystick.services.compliance.restores.witness import RestoreWitness
 from tallystick.services.database.generations.store_initialization import initialize_store
 from tallystick.services.database.migration_runner import check_migration_allowed
+from tallystick.services.database.queries.active_limits import get_protocol_level
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.fraud.active_instance import Job, run_when_active
 from tallystick.services.fraud.attestations import ScoreAttester
@@ -60,6 +61,7 @@ from tallystick.services.fraud.stream_scorer import ScoringStream
 from tallystick.services.fraud.validator_access import ValidatorAccess
 from tallystick.services.fraud.validator_polling import ValidatorPolling
 from tallystick.services.runtime.books_config import load_config as load_books
+from tallystick.services.runtime.level_wait import LevelWait
 from tallystick.services.sql.changes import Topic
 from tallystick.services.sql.connections import Database, write_when_reachable
 from tallystick.services.sql.errors import Unreachable
@@ -172,9 +174,8 @@ async def _resume_service(
         if config.network is not None or config.token is not None:
             await access.reload()  # A mistake in these settings stops the service early.
         await key_check.check()
-        await _serve(
-            FraudHttpServer(stream.progress, handler, config.listen), stream, jobs, on_ready
-        )
+        server = FraudHttpServer(stream.progress, handler, config.listen)
+        await _serve(server, books, stream, jobs, on_ready)
     except asyncio.CancelledError:
         if screener is not None:
             await screener.flush_findings_or_log()
@@ -225,13 +226,19 @@ async def _plan_instance_jobs(
 
 async def _serve(
     server: FraudHttpServer,
+    books: Books,
     stream: ScoringStream,
     jobs: Sequence[Job],
     on_ready: Callable[[str], None],
 ) -> None:
-    """Run the jobs until cancelled. They continue while the server drains."""
+    """Run the jobs until cancelled, once the books show the required protocol level. They continue
+    while the server drains.
+    """
+    level_wait = LevelWait(partial(books.run_query, get_protocol_level))
+    stream.progress.level_wait = level_wait
 
     async def run_jobs() -> None:
+        await level_wait.wait()
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(_notify_when_started(stream))
             for job in jobs:

@@ -10,7 +10,6 @@ import math
 import time
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from typing import Final
 
 import structlog
@@ -29,7 +28,6 @@ from tallystick.services.database.tables.fraud import (
 )
 from tallystick.services.fraud.drift import DRIFT_SAMPLE_MIN
 from tallystick.services.fraud.health import FraudServiceStatus
-from tallystick.services.fraud.history_store.heads import needs_preparation
 from tallystick.services.fraud.history_store.stored_history import (
     HistoryOwner,
     Step,
@@ -100,7 +98,7 @@ class ScoringStream:
         self.progress = FraudServiceStatus()
         self.owner = HistoryOwner()
         self.is_recording = True
-        """False in a standby, which processes only recorded payments that the history lacks."""
+        """False in a standby, which only follows the ledger's height."""
         self.has_caught_up = False
         """Whether the stream has reached its end since it started or took over."""
         self.changes = books.database.watch(Topic.LEDGER, Topic.SCORES)
@@ -112,8 +110,6 @@ class ScoringStream:
         self._stored: StoredHistory | None = None
         self._outdated: StoredHistory | None = None
         """The history that serves assessments while `_stored` is rebuilt."""
-        self._is_preparing = False
-        """Whether this standby is bringing the history up to the recorded position."""
         self._results = results
         self._late_messages = LateMessageMonitor(books, scorer, self.monitor, results.vault)
         self._handler = handler
@@ -186,7 +182,6 @@ class ScoringStream:
         for stored in filter(None, (self._stored, self._outdated)):
             stored.cache.close()
         self._stored = self._outdated = None
-        self._is_preparing = False
 
     async def _get_or_open_history(self) -> StoredHistory:
         return self._stored or await self.open_history(self._fence)
@@ -223,23 +218,9 @@ class ScoringStream:
         return is_caught_up
 
     async def _run_standby_step(self) -> bool:
-        """Follow the ledger's height. While an earlier release records the scores, also prepare the
-        history, so that a takeover does not wait for it.
-        """
-        if not self._is_preparing:
-            self._close_history()
-        await self._follow_recorded_position()
-        if self._stored is None and await self._primary.read(
-            needs_preparation, self.owner.lease_name
-        ):
-            await self.open_history(self.owner.check_unattended)
-            self._is_preparing = True
-        if self._stored is not None and self._outdated is None:
-            is_caught_up = not self._stored.has_changes and await self.process_next_batch()
-            await self._stored.write()
-            if not is_caught_up:
-                return False
+        """Follow the ledger's height."""
         self._close_history()
+        await self._follow_recorded_position()
         batch = await self._books.run_query(fetch_ledger_end)
         self._follow_ledger(batch)
         self.progress.height, self.progress.lag_ms = batch.as_of.height, 0
@@ -299,10 +280,6 @@ class ScoringStream:
         if stored.follow_gaps(batch.gap_ends):
             stored.read_until = self.scorer.history.position
             return False
-        is_caught_up, until = batch.is_caught_up, self._results.until
-        if not self.is_recording and batch.payments and batch.payments[-1].position > until:
-            recorded = [payment for payment in batch.payments if payment.position <= until]
-            batch, is_caught_up = replace(batch, payments=recorded, until=until), True
         await self._screen_missed_payments(batch.payments)
         await self.scorer.load_history(batch.payments)  # Only this task evicts entries.
         started_s = time.monotonic()
@@ -323,8 +300,8 @@ class ScoringStream:
         else:
             self.progress.height = max(0, decode_position(stored.read_until).height - 1)
         lag_ms = batch.as_of.time_ms - self.scorer.history.time_ms
-        self.progress.lag_ms = 0 if is_caught_up else lag_ms
-        return is_caught_up
+        self.progress.lag_ms = 0 if batch.is_caught_up else lag_ms
+        return batch.is_caught_up
 
     async def monitor_late_messages(self) -> None:
         """Apply the rules to payments whose messages have arrived since they were scored."""

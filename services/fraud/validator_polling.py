@@ -114,7 +114,6 @@ class ValidatorPolling:
                 attestations += await self._handler.score_payments(
                     request.payments[start:processed_count],
                     now_ms,
-                    request.assess,
                     required_indexes,
                     math.inf,  # this loop enforces the time budget
                     credentials,
@@ -156,8 +155,7 @@ class ValidatorPolling:
             self._status.validators[validator.name] = True
             self._log_error(validator.name, "")
             reply = None if request is None or is_standby else await self.assess_batch(request)
-            # A node of an earlier release gives batches to a standby, so it is not asked again.
-            until_s = time.monotonic() + POLL_MS / 1_000 if request is None else math.inf
+            until_s = time.monotonic() + POLL_MS / 1_000
             while is_standby and self._status.is_standby and time.monotonic() < until_s:  # noqa: ASYNC110
                 await asyncio.sleep(0.05)
 
@@ -177,8 +175,6 @@ class ValidatorPolling:
         )
         if response.status == HTTPStatus.NO_CONTENT:
             return None
-        if response.status == HTTPStatus.NOT_FOUND:
-            raise OperationalError("the node needs an upgrade, or `score_service` in its node.toml")
         if response.status != HTTPStatus.OK:
             raise OperationalError(error_from_http_response(response).message)
         try:

@@ -60,7 +60,7 @@ class HitBatch(Struct, frozen=True):
 
     hits: tuple[OpenHit, ...]
     statement: str | None
-    """The text to sign to clear them, if the bank requires signatures."""
+    """The text to sign to clear them, or None if the bank's signed log has not been started."""
 
 
 class _BatchResult(Struct, frozen=True):
@@ -118,7 +118,7 @@ class HitBatches:
         return batch
 
     async def clear(self, batch: HitBatch, reason: str) -> int:
-        """Clear all of a batch's hits, with one signature if the bank requires it.
+        """Clear all of a batch's hits, with one signature of the wallet's key.
 
         Args:
             batch: The batch, from `review`.

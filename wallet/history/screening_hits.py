@@ -248,7 +248,7 @@ class ScreeningHits:
         Incoming payments that it holds back are released. Other amounts that are already blocked
         stay blocked until they are released on the ledger.
 
-        If the bank requires two officers, the first call only sets `ScreeningHit.first_approver`.
+        Two reviewers must sign. The first call only sets `ScreeningHit.first_approver`.
 
         Args:
             hit: The hit, from `listed` or `in_case`.
@@ -267,8 +267,8 @@ class ScreeningHits:
     ) -> None:
         """Record that a hit is a true match, so that it stops payments for as long as it is listed.
 
-        From protocol level 7, the bank's fraud service then ends the party's pending payments and,
-        if the party is a customer, freezes their accounts.
+        The bank's fraud service then ends the party's pending payments and, if the party is a
+        customer, freezes their accounts.
 
         Args:
             hit: The hit, from `listed` or `in_case`.
@@ -287,7 +287,7 @@ class ScreeningHits:
     async def return_payment(self, hit: ScreeningHit, payment: StoppedPayment, reason: str) -> None:
         """Have the gateway return an incoming payment with a pacs.004 that states no reason.
 
-        If the bank requires two officers, the first call only sets `StoppedPayment.first_approver`.
+        Two reviewers must sign. The first call only sets `StoppedPayment.first_approver`.
 
         Args:
             hit: A confirmed hit, from `listed` or `in_case`.
@@ -307,7 +307,7 @@ class ScreeningHits:
     async def waive_step(self, hit: ScreeningHit, payment: StoppedPayment, reason: str) -> None:
         """Let the case close although a payment's `outstanding` step has not been done.
 
-        If the bank requires two officers, the first call only sets `StoppedPayment.first_approver`.
+        Two reviewers must sign. The first call only sets `StoppedPayment.first_approver`.
 
         Args:
             hit: A decided hit, from `listed` or `in_case`.

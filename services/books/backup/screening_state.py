@@ -19,7 +19,7 @@ from sqlalchemy import Connection, Table, delete, insert, inspect, select, updat
 from tallystick.common.clock import unix_ms
 from tallystick.services.compliance.alerts import AlertSource
 from tallystick.services.compliance.restores.reopening import reopen_decisions
-from tallystick.services.compliance.screening.hits import ANY_ACCOUNT, update_hit, update_settings
+from tallystick.services.compliance.screening.hits import ANY_ACCOUNT, update_hit
 from tallystick.services.compliance.screening.lists import (
     ListVersion,
     activate_list,
@@ -34,7 +34,6 @@ from tallystick.services.database.tables.screening import (
     HITS,
     LISTS,
     LOG,
-    SETTINGS,
     STOPPED,
 )
 from tallystick.services.personal_data.vault import Vault
@@ -53,7 +52,6 @@ class ScreeningState(NamedTuple):
     blocked: _Rows = ()
     alerts: _Rows = ()
     """The sanctions alerts, without their own number and that of their case."""
-    dual_clearing_banks: Sequence[int] = ()
     stopped: _Rows = ()
     log: _Rows = ()
 
@@ -92,14 +90,11 @@ def read_lists_and_hits(connection: Connection) -> ScreeningState:
         .filter_by(source=AlertSource.SANCTIONS.value)
         .order_by(ALERTS.c.number)
     )
-    has_settings = inspect(connection).has_table(SETTINGS.name)
-    banks_query = select(SETTINGS.c.bank).filter_by(dual_clearing=True)
     return ScreeningState(
         tuple(lists),
         fetch_table(HITS),
         fetch_table(BLOCKED),
         RowSpool(connection, alerts_query),
-        connection.scalars(banks_query).all() if has_settings else (),
         fetch_table(STOPPED),
         fetch_table(LOG),
     )
@@ -133,8 +128,6 @@ def merge_screening_state(
             uncleared_hit = update(HITS).filter_by(id=hit["id"]).where(HITS.c.state != "cleared")
             connection.execute(uncleared_hit.values(freeze_state=freeze_state))
     _keep_account_stops(connection, old_state.hits)
-    for bank in old_state.dual_clearing_banks:
-        update_settings(connection, bank, dual_clearing=True)
     _keep_later_logs(connection, old_state.log)
     reopened_count = _reopen_later_hits(connection, vault, old_state)
     _replace_stopped_payments(connection, old_state.stopped)

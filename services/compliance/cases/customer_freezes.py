@@ -43,7 +43,6 @@ from tallystick.services.personal_data.person_keys import KEY_LIST
 from tallystick.services.personal_data.tables import is_erasure_recorded
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched
-from tallystick.services.sql.session_monitor import FEATURE_LEVEL_0_5, is_earlier_release_connected
 
 _OPEN_IDS: Final = select(MESSAGES.c.key).where(MESSAGES.c.due_ms.is_not(None))
 _ID_UNUSED: Final = RejectReason.UNKNOWN_ACCOUNT.number, RejectReason.WRONG_KEYS.number
@@ -135,8 +134,6 @@ def read_freeze_state(
         freezes &= find_freeze_subjects(snapshot.connection, vault, bank, [person])[person]
     if not freezes:
         return None
-    if is_earlier_release_connected(snapshot.connection, FEATURE_LEVEL_0_5):
-        return "pending"  # its gateway would still pay
     frozen, has_unknown, _ = find_unstopped_payments(snapshot, vault, bank, freezes)
     due_accounts = (
         account

@@ -149,7 +149,7 @@ def _read_new_fraud_score_alerts(snapshot: ReadSnapshot) -> tuple[list[NewAlert]
         last_account_score = read_last_account_score(snapshot.connection)
         for place, alert in sorted(alerts_by_position.items()):
             row = gateway_payments.get((alert.payment.id, alert.payment.payer.account))
-            # An earlier release compared a gateway's payment with those of all the hub's customers.
+            # A stored score by account compared the payment with those of all the hub's customers.
             is_unattributed = row and (row.bank != bank or place.position <= last_account_score)
             if alert.verdict is not None or is_unattributed:
                 continue

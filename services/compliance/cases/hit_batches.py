@@ -1,17 +1,16 @@
 """Clears or confirms several open hits with one reason, all or none.
 
-Each hit's case records the decision as if it had been made there. If the bank requires signatures,
-each reviewer signs one statement that names every hit.
+Each hit's case records the decision as if it had been made there. To clear them, each reviewer
+signs one statement that names every hit.
 """
 
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from sqlalchemy import Connection
 
-from tallystick.network.wire.errors import bad_field_error
 from tallystick.services.compliance.cases import freezes, hit_decisions
 from tallystick.services.compliance.cases.actions import require_text
 from tallystick.services.compliance.cases.hit_queue import QueuedHit, select_hits
@@ -19,17 +18,12 @@ from tallystick.services.compliance.cases.store import CaseKey, EventKind, NewEv
 from tallystick.services.compliance.screening import signed_log
 from tallystick.services.compliance.screening.policy import Batch, get_subject
 from tallystick.services.compliance.screening.releases import build_clearance
-from tallystick.services.database.queries.active_limits import get_protocol_level
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.database.visibility import Officer
 from tallystick.services.personal_data.authors import pseudonymize_subject
 from tallystick.services.personal_data.vault import Vault
-from tallystick.services.sql.session_monitor import is_earlier_release_connected
 from tallystick.wallet.core.screening_statements import parse_cleared_hit
-
-SIGNED_BATCH_LEVEL: Final = 10
-"""Below this protocol level, a bank may roll back to release 0.5.0, which cannot read a batch."""
 
 
 class BatchDecision(NamedTuple):
@@ -47,7 +41,7 @@ class BatchReview(NamedTuple):
 
     hits: list[QueuedHit]
     statement: str | None
-    """The text to sign to clear them, if the bank requires signatures."""
+    """The text to sign to clear them, or None if the bank's log has not been started."""
 
 
 class WaitingBatch(NamedTuple):
@@ -63,7 +57,7 @@ def review_batch(
     """Return a batch's hits and statement. Raises as `select_hits` does."""
     queued = select_hits(connection, vault, bank, ids)
     policy = signed_log.read_policy(connection, bank)
-    statement = policy.build_statement(_build_batch(queued)) if policy.is_enforced else None
+    statement = policy.build_statement(_build_batch(queued)) if policy.is_started else None
     return BatchReview(queued, statement)
 
 
@@ -85,7 +79,7 @@ async def decide_batch(books: Books, officer: Officer, decision: BatchDecision, 
     vault, bank = books.keys, officer.bank
     reason = require_text(decision.reason, "a reason for the decision on the hits")
     author = await asyncio.to_thread(pseudonymize_subject, vault, officer.name)
-    customer_ids, level = set[bytes](), await books.run_query(get_protocol_level)
+    customer_ids = set[bytes]()
     if decision.is_clearance:
         hit_decisions.require_named_officer(await books.load_banks(), officer)
     else:
@@ -97,7 +91,6 @@ async def decide_batch(books: Books, officer: Officer, decision: BatchDecision, 
         kind = EventKind.HIT_CLEARED if decision.is_clearance else EventKind.HIT_CONFIRMED
         event = NewEvent(kind, now_ms, author, text=f"(In a batch of {len(queued)}.) {reason}")
         if decision.is_clearance:
-            _require_readable_batch(connection, bank, level)
             events = _approve_clearances(connection, officer, queued, event, decision.signature)
         else:
             events = []
@@ -113,17 +106,6 @@ async def decide_batch(books: Books, officer: Officer, decision: BatchDecision, 
     return await books.database.write_durably(write_decisions)
 
 
-def _require_readable_batch(connection: Connection, bank: int, level: int) -> None:
-    """Refuse a signed batch while a release that cannot read it may use the log."""
-    if not signed_log.read_policy(connection, bank).is_enforced:
-        return
-    if level < SIGNED_BATCH_LEVEL or is_earlier_release_connected(connection):
-        raise bad_field_error(
-            f"A signed batch needs protocol level {SIGNED_BATCH_LEVEL}, and no service of an "
-            "earlier release. Clear the hits in their cases until the upgrade is complete."
-        )
-
-
 def _approve_clearances(
     connection: Connection,
     officer: Officer,
@@ -133,11 +115,7 @@ def _approve_clearances(
 ) -> list[NewEvent]:
     """Record one officer's approval, and return the event for each hit."""
     bank = officer.bank
-    if not (policy := signed_log.read_policy(connection, bank)).is_enforced:
-        return [
-            hit_decisions.approve_clearance(connection, bank, item.hit, event, "", officer.name)
-            for item in queued
-        ]
+    policy = signed_log.read_policy(connection, bank)
     for proposal in signed_log.list_batch_proposals(connection, bank):
         if not proposal.signed_by:
             signed_log.withdraw_proposal(connection, bank, get_subject(proposal.change))

@@ -19,7 +19,6 @@ from tallystick.services.compliance.screening.hits import (
     confirm_hit,
     load_hits,
     record_first_approval,
-    requires_dual_approval_to_clear,
     update_hit,
 )
 from tallystick.services.compliance.screening.releases import (
@@ -136,20 +135,12 @@ def require_freezes_applied(snapshot: ReadSnapshot, vault: Vault, key: CaseKey) 
 def approve_clearance(
     connection: Connection, bank: int, hit: Hit, event: NewEvent, signature: str, user: str
 ) -> NewEvent:
-    """Record one officer's approval to clear a hit, and return the event to append."""
+    """Record one reviewer's signature to clear a hit, and return the event to append."""
     if hit.state == "cleared":
         raise bad_field_error("The hit is already cleared.")
-    is_approved = True
-    if (policy := read_policy(connection, bank)).is_enforced:
-        release = build_clearance(hit)
-        is_approved = add_signature(connection, bank, release, signature)
-        event = replace(event, text=name_signer(policy, release, signature, user, event.text))
-    elif requires_dual_approval_to_clear(connection, bank):
-        if hit.first_approver == event.author:
-            raise bad_field_error(
-                "You have already approved clearing. A second officer must clear it."
-            )
-        is_approved = hit.first_approver is not None
+    policy, release = read_policy(connection, bank), build_clearance(hit)
+    is_approved = add_signature(connection, bank, release, signature)
+    event = replace(event, text=name_signer(policy, release, signature, user, event.text))
     if not is_approved:
         record_first_approval(connection, hit.id, event.author or "")
         return replace(event, kind=EventKind.CLEAR_APPROVED)

@@ -1,6 +1,6 @@
 """The rules for returning a payment that is held back, and for waiving an outstanding step.
 
-Both need a second officer if the bank requires one to clear a hit.
+Both need the signatures of two reviewers, as a clearance does.
 """
 
 from dataclasses import replace
@@ -12,7 +12,6 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.compliance.cases.payment_enforcement import Enforcement
 from tallystick.services.compliance.cases.stopped_payment_queries import read_case_enforcement
 from tallystick.services.compliance.cases.store import CaseKey, EventKind, NewEvent
-from tallystick.services.compliance.screening.hits import requires_dual_approval_to_clear
 from tallystick.services.compliance.screening.releases import build_payment_release
 from tallystick.services.compliance.screening.signed_log import (
     add_signature,
@@ -66,17 +65,12 @@ def decide_payment(
     if error := _find_error(replace(enforcement, payment=payment, hits=hits), is_return):
         raise bad_field_error(error)
     action = "return" if is_return else "waive"
-    is_approved = True
-    if (policy := read_policy(connection, payment.bank)).is_enforced:
-        release = build_payment_release("return_payment" if is_return else "waive_step", payment)
-        if payment.approved_action != action:  # a later decision has voided any first approval
-            withdraw_proposal(connection, payment.bank, release.sentence)
-        is_approved = add_signature(connection, payment.bank, release, signature)
-        event = replace(event, text=name_signer(policy, release, signature, user, event.text))
-    elif requires_dual_approval_to_clear(connection, payment.bank):
-        is_approved = payment.approved_action == action
-        if is_approved and payment.first_approver == event.author:
-            raise bad_field_error("You have already approved this. A second officer must too.")
+    policy = read_policy(connection, payment.bank)
+    release = build_payment_release("return_payment" if is_return else "waive_step", payment)
+    if payment.approved_action != action:  # a later decision has voided any first approval
+        withdraw_proposal(connection, payment.bank, release.sentence)
+    is_approved = add_signature(connection, payment.bank, release, signature)
+    event = replace(event, text=name_signer(policy, release, signature, user, event.text))
     if not is_approved:
         update_payment(connection, payment, approved_action=action, first_approver=event.author)
         kind = EventKind.RETURN_APPROVED if is_return else EventKind.WAIVER_APPROVED

@@ -42,7 +42,6 @@ from tallystick.services.database.queries.name_lookup import (
     lookup_account_number,
     lookup_asset_number,
 )
-from tallystick.services.database.queries.protocol_upgrades import read_level
 from tallystick.services.database.queries.rejection_advice import describe_reason_code
 from tallystick.services.database.queries.restriction_lookup import (
     reference_condition,
@@ -108,8 +107,6 @@ class Enforcement:
     """
     is_returnable: bool = False
     """Whether the gateway can write a pacs.004 that identifies this payment."""
-    needs_permission: bool = True
-    """Whether the ledger decides which payments the attester blocks, as it does below level 10."""
     is_unfunded_debit: bool = False
     """Whether it left the queue unfunded, so that a block would take other customers' money."""
     has_freeze_instead: bool = False
@@ -245,16 +242,14 @@ def read_enforcements(
     """Read the states of stopped payments, and each account's free funds at most once."""
     if not payments:
         return []
-    needs_permission = not read_level(snapshot).blocks_any_reference
     read_free = cache(partial(_read_free_minor, snapshot))
-    return [_read_traces(snapshot, payment, read_free, needs_permission) for payment in payments]
+    return [_read_traces(snapshot, payment, read_free) for payment in payments]
 
 
 def _read_traces(
     snapshot: ReadSnapshot,
     payment: StoppedPayment,
     read_free: Callable[[int, bytes, str], int],
-    needs_permission: bool,
 ) -> Enforcement:
     connection = snapshot.connection
     waits = snapshot.tables.waits.c
@@ -281,7 +276,7 @@ def _read_traces(
     )
     is_pooled = payment.account in pooled_accounts
     is_unfunded_debit = has_freeze_instead = False
-    if not needs_permission and placed_minor < payment.amount_minor:
+    if placed_minor < payment.amount_minor:
         if not is_pooled:
             has_freeze_instead = has_plain_freeze(snapshot, payment.bank, payment.account)
         elif not payment.is_incoming and outcome == "failed" and PendingState.QUEUED in wait_states:
@@ -299,7 +294,6 @@ def _read_traces(
         blocked_minor=blocked_minor,
         seized_minor=seized_minor,
         read_free_minor=partial(read_free, payment.bank, payment.account, payment.asset),
-        needs_permission=needs_permission,
         is_unfunded_debit=is_unfunded_debit,
         has_freeze_instead=has_freeze_instead,
         is_withdrawal=is_withdrawal,

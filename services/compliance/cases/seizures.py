@@ -33,7 +33,6 @@ from tallystick.services.compliance.restrictions import find_customer, list_acti
 from tallystick.services.database.queries.filters import LIMIT_MAX, PaymentQuery
 from tallystick.services.database.queries.name_lookup import load_parties_by_account
 from tallystick.services.database.queries.payment_lookup import find_positions_by_id
-from tallystick.services.database.queries.protocol_upgrades import find_binding_orders_position
 from tallystick.services.database.queries.rejection_advice import format_money
 from tallystick.services.database.queries.versions import ControlQuery
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
@@ -227,8 +226,7 @@ def _check_accounts(
         raise bad_field_error(
             "The blocked account's debits are not stopped. Stop them on its controls page."
         )
-    is_binding = find_binding_orders_position(snapshot.connection, snapshot.tables) is not None
-    if is_binding and find_customer(snapshot, officer.viewer, accounts.creditor) is not None:
+    if find_customer(snapshot, officer.viewer, accounts.creditor) is not None:
         raise bad_field_error(
             "That account is linked to a customer. Choose one of your bank's own accounts."
         )

@@ -43,9 +43,11 @@ class WaitingChange(NamedTuple):
 
 
 def list_case_statements(snapshot: ReadSnapshot, bank: int, case: CaseFile) -> list[str]:
-    """Return the statement of each decision in a case that would need signatures."""
+    """Return the statement of each decision in a case that needs signatures. Without a log,
+    none can be signed.
+    """
     connection = snapshot.connection
-    if not case.hits or not (policy := signed_log.read_policy(connection, bank)).is_enforced:
+    if not case.hits or not (policy := signed_log.read_policy(connection, bank)).is_started:
         return []
     vault = require_present(snapshot.vault, "cases require the vault")
     hits = load_hits(connection, vault, bank, [bytes.fromhex(hit.id) for hit in case.hits])

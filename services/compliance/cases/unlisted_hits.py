@@ -59,16 +59,9 @@ class Credit(NamedTuple):
 def hold_credit(
     connection: Connection, vault: Vault, credit: Credit, cause: HoldCause, reason: str
 ) -> None:
-    """Raise an alert about a credit, once per cause. If the bank holds back hits, also open a hit
-    that withholds its message and blocks its amount.
-    """
+    """Open a hit that withholds a credit's message and blocks its amount, once per cause."""
     bank, position, payer, blocked = credit
     key, title, now_ms = build_alert_key(cause, blocked.digest), cause.title, blocked.attested_ms
-    payment = blocked.payer, AlertSide.INCOMING, position, blocked.digest
-    alert = NewAlert(AlertSource.RULE, bank, key, title, now_ms, *payment, AlertDetails((reason,)))
-    if not hits.holds_back_hits(connection, bank):
-        raise_alerts(connection, [alert])
-        return
     lock_access_log_head(connection, bank)
     uetr_id, hit_id = parse_uetr_id(blocked.payment), derive_hit_id(cause, blocked.digest)
     name = f"Payment {uetr_id.uetr if uetr_id else blocked.payment.hex()}"
@@ -80,7 +73,8 @@ def hold_credit(
         stop_payment(connection, bank, blocked, payer)
         request = update(REQUESTS).filter_by(key=inbound_message_key(payer, blocked.payment))
         change_rows(connection, Topic.REQUESTS, request.values(is_screened=False, is_clear=None))
-        alert = replace(alert, source=AlertSource.SANCTIONS, details=details)
+        payment = blocked.payer, AlertSide.INCOMING, position, blocked.digest
+        alert = NewAlert(AlertSource.SANCTIONS, bank, key, title, now_ms, *payment, details)
         raise_alerts(connection, [alert], vault)
 
 

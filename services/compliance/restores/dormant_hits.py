@@ -1,7 +1,7 @@
 """Reopens cleared hits after a restore, and shows each to the officers only when it matters.
 
-A dormant hit is open, so every check stops its party, even in an earlier release. It just has no
-alert until a payment needs the decision.
+A dormant hit is open, so every check stops its party. It just has no alert until a payment needs
+the decision.
 """
 
 from collections.abc import Collection, Iterator
@@ -30,7 +30,6 @@ from tallystick.services.database.tables.gateway import MESSAGES
 from tallystick.services.database.tables.screening import BLOCKED, HITS, REQUESTS, STOPPED
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.batches import batched
-from tallystick.services.sql.session_monitor import is_earlier_release_connected
 
 _TITLE: Final = "Reopened after a restore"
 _WARNING: Final = (
@@ -78,8 +77,6 @@ def _find_credit_hits(connection: Connection, ids: set[bytes]) -> set[bytes]:
 def _iter_needed_ids(connection: Connection) -> Iterator[bytes]:
     """Yield the hits that freeze an account, or that have an unfinished payment or an open case."""
     is_needed = HITS.c.account.in_((ANY_ACCOUNT, LOST_FREEZE)) | HITS.c.freeze_state.is_not(None)
-    if is_earlier_release_connected(connection):  # its gateway stops a debtor without an alert
-        is_needed |= HITS.c.stops_debtor
     yield from connection.scalars(select(HITS.c.id).where(is_needed))
     yield from connection.scalars(_STOPPING_HITS.where(STOPPED.c.state.not_in(FINAL_STATES)))
     open_cases = select(CASES.c.bank, CASES.c.number).where(CASES.c.closed_ms.is_(None))

@@ -1,4 +1,4 @@
-"""Stores sanctions screening hits and the reviewer's decisions on them.
+"""Stores sanctions screening hits and the reviewers' decisions on them.
 
 A hit is one party's name with the list entries that it matched. `fraud.screening.decision_scope`
 says which other matches a decision on it covers.
@@ -22,20 +22,11 @@ from sqlalchemy import (
     update,
 )
 
-from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.compliance.screening.gateway_wakeups import wake_gateway_messages
 from tallystick.services.compliance.screening.outdated_results import outdate_results
-from tallystick.services.compliance.screening.signed_log import read_policy
-from tallystick.services.database.store.access_log import (
-    OPERATOR_AUTHOR,
-    Access,
-    AccessAction,
-    append_access_log_entry,
-    lock_access_log_head,
-)
-from tallystick.services.database.tables.screening import BLOCKED, HITS, REQUESTS, SETTINGS, STOPPED
+from tallystick.services.database.tables.screening import BLOCKED, HITS, REQUESTS, STOPPED
 from tallystick.services.personal_data.erasure_barrier import free_erased_identifiers
 from tallystick.services.personal_data.identifiers import (
     ACCOUNT,
@@ -252,40 +243,6 @@ def update_hit(connection: Connection, hit_id: bytes, **values: object) -> None:
 def record_first_approval(connection: Connection, hit: bytes, officer: str) -> None:
     """Record the pseudonym of the first of two officers who clear a hit."""
     update_hit(connection, hit, first_approver=officer)
-
-
-def requires_dual_approval_to_clear(connection: Connection, bank: int) -> bool:
-    """Return whether two officers must clear each of the bank's hits."""
-    return bool(connection.scalar(select(SETTINGS.c.dual_clearing).filter_by(bank=bank)))
-
-
-def set_dual_approval_to_clear(
-    connection: Connection, bank: int, is_required: bool, now_ms: int
-) -> None:
-    """Set whether two officers must clear each of the bank's hits, and log the change."""
-    lock_access_log_head(connection, bank)
-    subject = f"dual clearing of hits: {'on' if is_required else 'off'}"
-    append_access_log_entry(
-        connection, Access(bank, now_ms, OPERATOR_AUTHOR, AccessAction.CHANGE, subject)
-    )
-    update_settings(connection, bank, dual_clearing=is_required)
-
-
-def holds_back_hits(connection: Connection, bank: int) -> bool:
-    """Return whether the bank's gateway screens incoming payments before it delivers them."""
-    return bool(connection.scalar(select(SETTINGS.c.holds_back_hits).filter_by(bank=bank)))
-
-
-def update_settings(connection: Connection, /, bank: int, **values: bool) -> None:
-    """Change some of a bank's columns of `SETTINGS`. With signed decisions, none can be false."""
-    if not all(values.values()) and read_policy(connection, bank).is_enforced:
-        raise OperationalError(
-            "dual clearing and hold_back_hits cannot be off until two reviewers have signed the "
-            "removal of four_eyes from bank.toml"
-        )
-    if not connection.execute(update(SETTINGS).filter_by(bank=bank).values(**values)).rowcount:
-        connection.execute(insert(SETTINGS), {"bank": bank, "dual_clearing": False, **values})
-    announce(connection, Topic.RECORDS)
 
 
 def load_hits(connection: Connection, vault: Vault, bank: int, ids: Collection[bytes]) -> list[Hit]:

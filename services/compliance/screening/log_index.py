@@ -21,7 +21,7 @@ class Effect(IntEnum):
     VOIDS = 0
     RELEASES = 1
     INHERITS = 2
-    """It starts the log with an earlier release."""
+    """It starts the log, and adopts a decision that was made before."""
 
 
 class Mention(NamedTuple):

@@ -36,6 +36,9 @@ class Settings(_Change, frozen=True):
     """The weakest settings that the fraud service may use."""
 
     four_eyes: bool = False
+    """False before the log starts, and in the stored entries with which reviewers ended a log under
+    releases up to 0.6.0. A `Start` follows such an entry.
+    """
     screening_threshold: int = 100
     require_payer_name: bool = False
     require_payee_name: bool = False
@@ -43,7 +46,7 @@ class Settings(_Change, frozen=True):
 
 
 class Start(_Change, frozen=True):
-    """Turns the control on, with the lists and decisions that the bank has at that time."""
+    """Starts the log, with the lists and decisions that the bank has at that time."""
 
     reviewers: dict[str, bytes]
     settings: Settings
@@ -84,7 +87,7 @@ class Release(_Change, frozen=True):
 
 
 class Batch(_Change, frozen=True):
-    """Clears several hits with one signature of each reviewer. Release 0.5.0 cannot read it."""
+    """Clears several hits with one signature of each reviewer."""
 
     releases: list[Release]
 
@@ -94,9 +97,7 @@ class Revocation(_Change, frozen=True):
 
 
 class Exemption(_Change, frozen=True):
-    """Names the lists against which an instant payment's payer and payee are not screened. It
-    needs feature level 2.
-    """
+    """Names the lists against which an instant payment's payer and payee are not screened."""
 
     lists: list[str]
 
@@ -169,7 +170,7 @@ class Policy(Struct):
     length: int = 0
     epochs: tuple[_Epoch, ...] = (_Epoch(),)
     start_number: int = 0
-    """The number of the latest `Start`, which ends all earlier releases."""
+    """The number of the latest `Start`, which ends every release before it."""
     index: LogIndex = msgspec.field(default_factory=LogIndex)
     pins: dict[str, tuple[int, Collection[bytes]]] = {}
     """By hash: the number of each entry that can be pinned, and the reviewers' keys after it."""
@@ -177,8 +178,11 @@ class Policy(Struct):
     """By key: the number of the last entry that it signed, apart from releases."""
 
     @property
-    def is_enforced(self) -> bool:
+    def is_started(self) -> bool:
+        """Whether the bank has a log, valid or not. Without one, nothing can be released."""
         return self.settings.four_eyes or bool(self.error)
+
+    is_enforced = is_started
 
     @property
     def epoch(self) -> str:
@@ -217,8 +221,8 @@ class Policy(Struct):
         return self._find_release(sentence) is not None
 
     def permits(self, read: EntryReader, release: Release) -> bool:
-        """Return whether two reviewers have signed a release, or it predates the log."""
-        if (mention := self._find_release(release.sentence)) is None:
+        """Return whether two reviewers have signed a release, or the log's start has adopted it."""
+        if not self.is_started or (mention := self._find_release(release.sentence)) is None:
             return False
         if mention.effect == Effect.INHERITS:
             return mention.hash == release.content_hash
@@ -276,7 +280,7 @@ class Policy(Struct):
         """Apply a stored entry. Raise `ValueError` if it breaks the rules."""
         entry = _ENTRY.decode(content)
         change = entry.change
-        if entry.before != self.head or isinstance(change, Start) == self.is_enforced:
+        if entry.before != self.head or isinstance(change, Start) == self.is_started:
             raise ValueError("does not follow the previous one")
         if isinstance(change, _GRANT):
             self._append_grant(entry, content)

@@ -51,9 +51,9 @@ def list_payment_releases(payment: StoppedPayment) -> list[Release]:
 def is_permitted(
     connection: Connection, bank: int, release: Release, policy: Policy | None = None
 ) -> bool:
-    """Return whether a release is signed, or needs no signatures. `policy` saves reading it."""
+    """Return whether a release is in force in the bank's log. `policy` saves reading it."""
     policy = policy or read_policy(connection, bank)
-    return not policy.is_enforced or policy.permits(build_entry_reader(connection, bank), release)
+    return policy.permits(build_entry_reader(connection, bank), release)
 
 
 def iter_clearances(connection: Connection, bank: int) -> Iterator[tuple[bytes, str]]:
@@ -71,7 +71,7 @@ def load_payment_releases(connection: Connection, bank: int) -> dict[Release, St
 
 def revoke_hit_releases(connection: Connection, bank: int, hit: Hit) -> None:
     """Revoke a hit's clearance, and the releases that its payments no longer use."""
-    if not (policy := lock_policy(connection, bank)).is_enforced:
+    if not (policy := lock_policy(connection, bank)).is_started:
         return
     digests = select(BLOCKED.c.digest).filter_by(hit=hit.id)
     sentences = {build_clearance(hit).sentence}
@@ -84,7 +84,7 @@ def revoke_hit_releases(connection: Connection, bank: int, hit: Hit) -> None:
 
 def revoke_unused_releases(connection: Connection, bank: int) -> None:
     """Revoke the releases that no row uses, so that editing a row revives none."""
-    if lock_policy(connection, bank).is_enforced:
+    if lock_policy(connection, bank).is_started:
         unused = set(iter_released_sentences(connection, bank))
         unused.difference_update(sentence for _, sentence in iter_clearances(connection, bank))
         unused.difference_update(item.sentence for item in load_payment_releases(connection, bank))

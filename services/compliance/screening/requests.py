@@ -42,9 +42,7 @@ DOCUMENT_PREFIX: Final = "ID "
 LOST_NAMES: Final = ScreenedParty("", "lost names")
 """Stands for the parties of a returned payment whose message the gateway does not have."""
 _NO_KEY: Final = b"\xff" * ID_BYTES
-"""Ends the `people` of a request with `LOST_NAMES`. Release 0.4.0 does not know that marker, but
-never clears an outgoing payment that names a person without a key.
-"""
+"""Ends the stored `people` of a request with `LOST_NAMES`. No person has this id."""
 KEY_PAYER: Final = func.substr(REQUESTS.c.key, literal_column("1"), literal_column("20"))
 KEY_PAYMENT_ID: Final = func.substr(REQUESTS.c.key, literal_column("21"), literal_column("32"))
 """These two are `split_request_key` in SQL."""

@@ -19,6 +19,7 @@ from tallystick.services.compliance.screening.policy import (
     EntryReader,
     Policy,
     Release,
+    Settings,
     get_subject,
     list_sentences,
 )
@@ -31,6 +32,13 @@ PAGE_SIZE: Final = 2_000
 """Number of entries that are read at a time."""
 STATES_MAX: Final = 4
 """Number of states that are kept, for readers with older snapshots and for rollbacks."""
+SETUP_REMEDY: Final = (
+    "the operator must run `tallystick bank setup`, or without a bank.toml "
+    "`tallystick fraud screening set-reviewers`"
+)
+NOT_STARTED: Final = (
+    f"the bank has no signed screening log, so no hit can be cleared; {SETUP_REMEDY}"
+)
 _VERIFIED: Final[dict[int, tuple[Policy, ...]]] = {}
 """Each bank's latest valid states. One is reused only while the stored log has its last hash."""
 _IS_BATCH: Final = PROPOSALS.c.subject.startswith("batch ")
@@ -125,7 +133,8 @@ def append_entry(connection: Connection, bank: int, change: Change, *signatures:
 def request_change(connection: Connection, bank: int, change: Change) -> bool:
     """Return True if a change may be made now, and log it. Otherwise propose it.
 
-    An invalid log accepts anything, because no payment is clear until reviewers replace it.
+    An invalid log accepts anything, because no payment is clear until reviewers replace it. Before
+    a log starts, there is nothing to compare with: its `Start` records the lists of that time.
     """
     policy = lock_policy(connection, bank)
     if not policy.settings.four_eyes:
@@ -142,11 +151,13 @@ def add_signature(connection: Connection, bank: int, change: Change, signature: 
     """Record a reviewer's signature, in hex. If it is the second, log the change and return True.
 
     Raises:
-        Refused: The signature is missing, invalid or repeated. The caller must roll back.
+        Refused: The bank has no valid log, or the signature is missing, invalid or repeated. The
+            caller must roll back.
     """
     policy = lock_policy(connection, bank)
-    if policy.error:
-        raise bad_field_error("The screening log is invalid. Ask the operator to run bank setup.")
+    if not policy.settings.four_eyes:
+        problem = "is invalid" if policy.error else "has not been started"
+        raise bad_field_error(f"The signed screening log {problem}: {SETUP_REMEDY}.")
     if not signature:
         raise SignatureRequired(policy.build_statement(change))
     if not (signer := _find_signer(policy, change, signature)):
@@ -197,11 +208,16 @@ def _describe_proposals(
 ) -> list[Proposal]:
     policy, proposals = read_policy(connection, bank), []
     for entry in _load_proposals(connection, bank, condition) if policy.settings.four_eyes else ():
-        if policy.needs_signatures(entry.change) and not isinstance(entry.change, Release):
+        if policy.needs_signatures(entry.change) and _is_offered(entry.change):
             statement, keys = policy.build_statement(entry.change), policy.find_signers(entry)
             names = [name for name, key in policy.reviewers.items() if key in keys]
             proposals.append(Proposal(compute_change_id(statement), statement, names, entry.change))
     return proposals
+
+
+def _is_offered(change: Change) -> bool:
+    """Omit releases, and a stored proposal of 0.6.0 to end the log."""
+    return change.four_eyes if isinstance(change, Settings) else not isinstance(change, Release)
 
 
 def _find_signer(policy: Policy, change: Change, signature: str) -> dict[bytes, bytes]:

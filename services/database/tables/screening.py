@@ -197,9 +197,7 @@ SETTINGS: Final = Table(
     Column("dual_clearing", Boolean, nullable=False),
     Column("holds_back_hits", Boolean),
 )
-"""Each bank's settings. With `dual_clearing`, two officers must clear a hit. `holds_back_hits` is
-a copy of the gateway's setting `hold_back_hits`.
-"""
+"""Switches that releases up to 0.6.0 stored. Nothing reads them."""
 
 LOG: Final = Table(
     "screening_log",

@@ -18,9 +18,6 @@ from tallystick.services.fraud.payment_source import BEFORE_ALL
 from tallystick.services.fraud.score_recorder import RecordedScoresLost, read_recorded_position
 from tallystick.services.sql.leases import LEASES, create_lease_table, read_clock_ms
 
-UNATTENDED_MS: Final = 30_000
-"""The time without a write after which a standby may continue a history."""
-
 _COLUMNS: Final = HISTORY_HEADS.c
 _READ: Final = select(HISTORY_HEADS).order_by(_COLUMNS.number)
 _ADVANCE: Final = (
@@ -62,18 +59,6 @@ class Head(NamedTuple):
 
     def decode_gap_ends(self) -> set[int]:
         return msgspec.json.decode(self.gap_ends, type=set[int])
-
-
-def needs_preparation(connection: Connection, owner: str) -> bool:
-    """Return whether scores were recorded without this service's history, as by an earlier release,
-    and no instance is bringing it up to date.
-    """
-    heads = _select_in_use(_read_heads(connection), owner)
-    position = max((head.position for head in heads), default=BEFORE_ALL)
-    if position >= read_recorded_position(connection):
-        return False
-    before_ms = read_clock_ms(connection) - UNATTENDED_MS
-    return all(head.written_ms < before_ms for head in heads)
 
 
 def claim_heads(

@@ -23,7 +23,6 @@ from tallystick.services.fraud.history_store.snapshot_import import import_snaps
 from tallystick.services.fraud.score_recorder import RecordedScoresLost
 from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.sql.connections import Database, require_primary
-from tallystick.services.sql.leases import LeaseLost
 
 SWEEP_INTERVAL_S: Final = 20.0
 
@@ -41,7 +40,7 @@ class HistoryOwner:
 
     lease_name: str = "fraud "
     state_file: Path | None = None
-    """Where an earlier release saved its snapshot."""
+    """Where releases up to 0.5.0 saved their snapshot."""
 
     async def claim_heads(self, books: Books, fence: Step) -> tuple[Head, Head | None]:
         """Do `heads.claim_heads` unless `fence` raises, and fill a new history from a snapshot."""
@@ -58,11 +57,6 @@ class HistoryOwner:
                 network = genesis_hash(books.genesis)
                 head = await import_snapshot(books.database, head, network, self.state_file)
         return head, outdated
-
-    def check_unattended(self, connection: Connection) -> None:
-        """Fence the claim of an instance that does not have the lease."""
-        if not heads.needs_preparation(connection, self.lease_name):
-            raise LeaseLost("another instance is writing the payment history")
 
 
 class StoredHistory:

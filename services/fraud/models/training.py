@@ -31,24 +31,6 @@ TRAIN_PERCENT: Final = 75
 EXAMPLES_MIN: Final = 1_000
 FRAUD_MIN: Final = 20
 
-SETTINGS: Final[dict[str, Any]] = {
-    "objective": "binary",
-    "num_leaves": 8,
-    "learning_rate": 0.03,
-    "min_data_in_leaf": 40,
-    "feature_fraction": 0.7,
-    "lambda_l2": 20.0,
-    "deterministic": True,
-    "force_row_wise": True,
-    "num_threads": 1,
-    "seed": 1,
-    "verbosity": -1,
-}
-"""LightGBM parameters for many small trees with a low learning rate. Deeper trees overfit the
-training patterns and miss all others.
-"""
-ROUNDS: Final = 300
-
 _MONOTONE_INCREASING: Final = frozenset(
     (
         "amount_of_usual",
@@ -67,19 +49,27 @@ _MONOTONE_INCREASING: Final = frozenset(
     )
 )
 _MONOTONE_DECREASING: Final = frozenset(("pair_age_hours", "pair_returned_month"))
-SETTINGS_BY_VERSION: Final = {
-    1: SETTINGS,
-    2: SETTINGS
-    | {
-        "learning_rate": 0.08,
-        "monotone_constraints": [
-            (name in _MONOTONE_INCREASING) - (name in _MONOTONE_DECREASING) for name in INPUTS[2]
-        ],
-    },
+SETTINGS: Final[dict[str, Any]] = {
+    "objective": "binary",
+    "num_leaves": 8,
+    "learning_rate": 0.08,
+    "min_data_in_leaf": 40,
+    "feature_fraction": 0.7,
+    "lambda_l2": 20.0,
+    "deterministic": True,
+    "force_row_wise": True,
+    "num_threads": 1,
+    "seed": 1,
+    "verbosity": -1,
+    "monotone_constraints": [
+        (name in _MONOTONE_INCREASING) - (name in _MONOTONE_DECREASING) for name in INPUTS[VERSION]
+    ],
 }
-"""In version 2, a larger amount or a younger pair can never lower the score. This finds more fraud
-in patterns that were left out of training.
+"""LightGBM parameters for many small trees with a low learning rate. Deeper trees overfit the
+training patterns and miss all others. A larger amount or a younger pair can never lower the score,
+which finds more fraud in patterns that were left out of training.
 """
+ROUNDS: Final = 300
 
 
 class TrainingResult(Struct, frozen=True):
@@ -95,7 +85,7 @@ class TrainingResult(Struct, frozen=True):
     feature_version: int
 
 
-def train_model(examples: Sequence[Example], feature_version: int = VERSION) -> TrainingResult:
+def train_model(examples: Sequence[Example]) -> TrainingResult:
     """Train on examples in ledger order. Raises `OperationalError` if there are too few."""
     fraud_count = sum(example.is_fraud for example in examples)
     if len(examples) < EXAMPLES_MIN or fraud_count < FRAUD_MIN:
@@ -120,10 +110,9 @@ def train_model(examples: Sequence[Example], feature_version: int = VERSION) -> 
         raise OperationalError(
             "cannot train: the first three quarters of the payments contain no fraud"
         )
-    inputs = INPUTS[feature_version]
-    settings = SETTINGS_BY_VERSION[feature_version]
-    dataset = _build_dataset(training_set, feature_version)
-    model_text = lightgbm.train(settings, dataset, ROUNDS).model_to_string()
+    inputs = INPUTS[VERSION]
+    dataset = _build_dataset(training_set)
+    model_text = lightgbm.train(SETTINGS, dataset, ROUNDS).model_to_string()
     legitimate_features = [example.features for example in calibration_set if not example.is_fraud]
     if not legitimate_features:
         raise OperationalError(
@@ -134,19 +123,19 @@ def train_model(examples: Sequence[Example], feature_version: int = VERSION) -> 
     return TrainingResult(
         model_text,
         scale,
-        hash_examples(examples, feature_version),
+        hash_examples(examples),
         len(examples),
         fraud_count,
         compute_feature_distributions(legitimate_features),
-        feature_version,
+        VERSION,
     )
 
 
-def hash_examples(examples: Sequence[Example], feature_version: int = VERSION) -> str:
+def hash_examples(examples: Sequence[Example]) -> str:
     """Return the SHA-256 of the examples, which identifies a model's training data."""
     digest = sha256()
     for example in examples:
-        values = feature_values(example.features, feature_version)
+        values = feature_values(example.features, VERSION)
         row = example.time_ms, example.payer, values, example.pattern, example.is_reviewed
         digest.update(msgspec.msgpack.encode(row))
     return digest.hexdigest()
@@ -157,11 +146,11 @@ def _is_held_out(example: Example) -> bool:
     return bool(sha256(example.payer).digest()[0] & 1)
 
 
-def _build_dataset(examples: Sequence[Example], feature_version: int) -> lightgbm.Dataset:
-    inputs = INPUTS[feature_version]
+def _build_dataset(examples: Sequence[Example]) -> lightgbm.Dataset:
+    inputs = INPUTS[VERSION]
     return lightgbm.Dataset(
         build_feature_matrix([example.features for example in examples], inputs),
         np.array([example.is_fraud for example in examples], dtype=np.float64),
         feature_name=list(inputs),
-        params=SETTINGS_BY_VERSION[feature_version],
+        params=SETTINGS,
     )

@@ -8,14 +8,12 @@ from sqlalchemy import select
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.genesis import Genesis
-from tallystick.network.wire.money import asset_decimals
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.fraud.config import FraudConfig, load_feature_settings, query_books
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.history.cells import parse_bank
 from tallystick.services.fraud.history.reader import HistoryOptions, read_history
 from tallystick.services.fraud.monitoring.backtest import Backtest, replay_history, replay_ledger
-from tallystick.services.fraud.monitoring.quantities import Asset, Unit, parse_quantity
 from tallystick.services.fraud.monitoring.rule_file import parse_rules
 from tallystick.services.fraud.monitoring.rule_store import (
     RuleStore,
@@ -24,7 +22,6 @@ from tallystick.services.fraud.monitoring.rule_store import (
     read_rule_file,
 )
 from tallystick.services.fraud.monitoring.rules import RuleSet
-from tallystick.services.fraud.monitoring.starter_rules import render_starter_rules
 
 
 class Workspace:
@@ -49,20 +46,6 @@ class Workspace:
             if self._genesis is None
             else query_books(self.config, read)
         )
-
-    def build_starter_file(self, bank: int, code: str, legal_threshold: str) -> bytes:
-        """Return a valid starter file for a bank and asset."""
-        code = code.strip().upper()
-        asset = Asset(code, self._decimals.get(code, asset_decimals(code)))
-        try:
-            threshold_minor = parse_quantity(legal_threshold.strip(), Unit.AMOUNT, asset)
-        except ValueError as error:
-            raise OperationalError(f"--legal-threshold: {error}") from None
-        if threshold_minor < 100:
-            raise OperationalError("--legal-threshold is too small; give an amount such as 10000")
-        content = render_starter_rules(bank, asset, threshold_minor).encode()
-        self._check_against_network(parse_rules(content, "the starter file", self._decimals))
-        return content
 
     def read_draft(self, path: Path) -> tuple[bytes, RuleSet]:
         """Validate a rule file, and return its content and its rules."""

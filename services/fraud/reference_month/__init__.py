@@ -9,7 +9,7 @@ No fraud model may be trained or tuned on this data, with any seed or scale. Tha
 its features, hyperparameters and thresholds. Use it only to report a finished model's results.
 
 It is not a blind test of the starter monitoring rules. Two of them, `fan-in` and `dormant-account`,
-were adjusted after a first run on this month, as docs/reference/benchmarks.md describes.
+were adjusted after a first run on this month.
 
 The default town has about 2,000 accounts at four banks. Sixty days of history without fraud precede
 the 30-day test month, which has about 50,000 payments, 0.6 % of them fraudulent. Replay the history
@@ -23,7 +23,4 @@ from tallystick.services.fraud.reference_month.csv_export import write_csv
 from tallystick.services.fraud.reference_month.generator import DEFAULT_SEED, generate_month
 from tallystick.services.fraud.reference_month.records import Account, Month, Payment
 
-generate = generate_month
-"""The earlier name, which a command in the manual of an earlier release imports."""
-
-__all__ = ["DEFAULT_SEED", "Account", "Month", "Payment", "generate", "generate_month", "write_csv"]
+__all__ = ["DEFAULT_SEED", "Account", "Month", "Payment", "generate_month", "write_csv"]

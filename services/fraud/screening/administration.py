@@ -23,6 +23,7 @@ from tallystick.services.compliance.screening.lists import (
     list_versions,
     load_progress,
 )
+from tallystick.services.compliance.screening.signed_log import read_policy
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.tables.screening import SETTINGS
 from tallystick.services.fraud.screening.bank_parties import CUSTOMER
@@ -37,6 +38,8 @@ class BankStatus(NamedTuple):
     lists: list[ListVersion]
     progress: Progress | None
     hits: dict[str, int]
+    has_log: bool
+    """Whether the signed log, which clearances need, has been started."""
     reopened_count: int = 0
     """How many of the open hits a restore has reopened."""
     dormant_count: int = 0
@@ -106,6 +109,7 @@ def read_bank_status(connection: Connection, bank: int) -> BankStatus:
         lists,
         progress,
         count_hits(connection, bank),
+        read_policy(connection, bank).is_started,
         count_reopened_hits(connection, bank),
         count_dormant_hits(connection, bank),
     )

@@ -31,9 +31,7 @@ from tallystick.services.compliance.screening.stopped_payments import (
     load_stopped_payments,
     update_payment,
 )
-from tallystick.services.database.queries.active_limits import get_protocol_level
 from tallystick.services.database.queries.name_lookup import lookup_account_bank
-from tallystick.services.database.queries.protocol_upgrades import read_level
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.database.tables.screening import REQUESTS, STOPPED
@@ -46,8 +44,6 @@ RECHECK_MS: Final = 1_000
 """Shortest delay before a payment that waits for the ledger is checked again."""
 RECHECK_MS_MAX: Final = 30_000
 """Longest such delay. It also applies after the ledger has rejected a step."""
-BLOCKED_RETURN_LEVEL: Final = 9
-"""From this protocol level, an amount stays blocked until its return has settled."""
 ANSWERED_MAX: Final = 10_000
 """Number of settled blocks that are remembered. The release of any other waits for its deadline."""
 _FORBIDDEN: Final = RejectReason.NOT_PERMITTED.code
@@ -88,10 +84,8 @@ class AmountBlocking:
         """By digest, the `sent_until_ms` up to which every block that was sent has an outcome."""
 
     async def retry_forgotten_credits(self, attester: bytes) -> None:
-        """Once per process from level 10, retry the credits whose permission the ledger lacked."""
+        """Once per process, retry the stored credits whose block was refused below level 10."""
         if self._has_retried_credits:
-            return
-        if not (await self._books.run_query(read_level)).blocks_any_reference:
             return
         if (bank := await self._books.run_query(lookup_account_bank, attester)) is not None:
             refused = update(STOPPED).filter_by(bank=bank, state="held", refusal=_FORBIDDEN)
@@ -129,8 +123,6 @@ class AmountBlocking:
         """Return whether a block that was sent can still be ordered, or is not indexed yet."""
         if snapshot.as_of.time_ms > enforcement.payment.sent_until_ms:
             return False
-        if enforcement.needs_permission:  # which the first block has used up
-            return not enforcement.placed_minor
         is_indexed = enforcement.placed_minor >= enforcement.payment.amount_minor
         return not (is_indexed and self._is_answered(enforcement.payment))
 
@@ -229,12 +221,10 @@ class AmountBlocking:
 
 
 def _may_freeze_instead(enforcement: Enforcement) -> bool:
-    """Return whether a refused block would leave suspect money with a customer, from level 10."""
+    """Return whether a refused block would leave suspect money with a customer."""
     if enforcement.is_withdrawal:  # the hit itself holds it, and a freeze would stop every bank's
         return False
-    return (
-        enforcement.lacks_block and not enforcement.is_pooled and not enforcement.needs_permission
-    )
+    return enforcement.lacks_block and not enforcement.is_pooled
 
 
 def _plan_outgoing(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
@@ -256,15 +246,11 @@ def _plan_block(enforcement: Enforcement) -> _Step:
         return _Step(refusal=UNFUNDED)
     if enforcement.placed_minor and (enforcement.seized_minor or not enforcement.lacks_block):
         return _Step()
-    # From level 10, a reviewer's smaller block is raised, or else answered with a freeze.
-    if enforcement.placed_minor and enforcement.needs_permission:
-        return _Step(refusal=_FORBIDDEN)  # as the ledger would respond
-    # On a bank's own account, a block needs free funds for all of it.
-    # An outgoing payment is tried once anyway, because at level 9 funds may never help.
-    # From level 10, so is an incoming one, which saves adding up all other blocks.
+    # A reviewer's smaller block is raised, or else answered with a freeze. On a bank's own account,
+    # a block needs free funds. It is tried once anyway, which saves adding up all other blocks.
     missing_minor = payment.amount_minor - enforcement.blocked_minor
-    may_wait = payment.refusal == UNFUNDED or (payment.is_incoming and enforcement.needs_permission)
-    if may_wait and enforcement.is_pooled and enforcement.free_minor < missing_minor:
+    may_wait = payment.refusal == UNFUNDED and enforcement.is_pooled
+    if may_wait and enforcement.free_minor < missing_minor:
         return _Step(rechecks=True, refusal=UNFUNDED)
     return _Step(blocks=True)
 
@@ -281,7 +267,7 @@ def _plan_incoming(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
         or (restored_ms > min(since_ms, payment.stopped_ms) and has_unique_uetr(snapshot, payment))
     )
     if has_return or state != "held":
-        return _plan_return(snapshot, enforcement)
+        return _plan_return(enforcement)
     if enforcement.lacks_block:
         return _plan_block(enforcement)
     if enforcement.is_redeemed and not enforcement.is_cleared:
@@ -307,7 +293,7 @@ def _plan_release(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
     return step._replace(is_manual=is_manual)
 
 
-def _plan_return(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
+def _plan_return(enforcement: Enforcement) -> _Step:
     """Pay a return from other funds, because it can fail."""
     state, due = (
         enforcement.payment.state,
@@ -326,7 +312,7 @@ def _plan_return(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
         return _Step(rechecks=True)
     if enforcement.find_return_error():
         return _Step("held", rechecks=True)
-    if not enforcement.blocked_minor or get_protocol_level(snapshot) < BLOCKED_RETURN_LEVEL:
+    if not enforcement.blocked_minor:
         return _plan_lift(enforcement, due)
     return due if enforcement.free_minor >= enforcement.blocked_minor else _Step(rechecks=True)
 

@@ -6,7 +6,6 @@ transaction can be repeated safely, so after a restart or an unknown outcome it 
 """
 
 import asyncio
-from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import lru_cache
 from secrets import token_bytes
@@ -18,7 +17,6 @@ from sqlalchemy import Connection, Select, Table, bindparam, exists, func, selec
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.governance_records import ATTESTER
-from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
@@ -44,10 +42,6 @@ from tallystick.services.compliance.screening.requests import (
 )
 from tallystick.services.compliance.screening.stopped_payments import StoppedPayment
 from tallystick.services.database.queries.name_lookup import load_parties_by_account
-from tallystick.services.database.queries.protocol_upgrades import (
-    find_binding_orders_position,
-    read_level,
-)
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.screening import STOPPED
 from tallystick.services.database.visibility import Viewer
@@ -168,8 +162,6 @@ class HitEnforcement:
         party = load_parties_by_account(snapshot, [self._account]).get(self._account)
         if party is None or (bank := party.participant) is None:
             return None
-        if find_binding_orders_position(snapshot.connection, snapshot.tables) is None:
-            return None
         return bank if freezes.find_role_holder(snapshot, bank, ATTESTER) == self._account else None
 
     async def _rescreen_payments(self, bank: int) -> bool:
@@ -275,9 +267,6 @@ class HitEnforcement:
         await self._books.database.write_durably(
             link_pending_hits, self._vault, bank, payments, hits, self._clock_ms()
         )
-        await self._block_amounts(
-            [payment for payment in payments if actions[payment.digest] is PauseAction.END]
-        )
         reasons = await self._submit(
             [
                 self._build_pause_attestation(
@@ -300,20 +289,6 @@ class HitEnforcement:
             digest: self._screener.signatures.verify_states(snapshot.connection, bank, states)
             for digest, states in find_pending_hits(snapshot, bank, page).items()
         }
-
-    async def _block_amounts(self, payments: Sequence[BankPayment]) -> None:
-        """Block the amounts of held payments before they end, so that the payer never has them.
-
-        From level 8 the ledger blocks them itself.
-        """
-        blocks = [
-            block for payment in payments for block in self._build_amount_restrictions(payment)
-        ]
-        if blocks and not (await self._books.run_query(read_level)).guards_pending:
-            require_accepted(
-                await self._submit(blocks),
-                harmless=(RejectReason.NOT_PERMITTED, RejectReason.TOO_MANY_RESTRICTIONS),
-            )
 
     async def _update_freezes(self, bank: int) -> bool:
         """Submit all freezes that are due to be placed or lifted, and record the results."""
@@ -347,8 +322,7 @@ class HitEnforcement:
             until_ms = max((draft.valid_until_ms for draft in drafts), default=0)
             if (attempt := await write(freezes.begin_freeze, hit, until_ms, ledger_ms)) is None:
                 continue
-            level = await self._books.run_query(read_level)
-            results = await submit_freezes(self._submit, drafts, level.allows_plain_freeze)
+            results = await submit_freezes(self._submit, drafts)
             # The ledger refuses a lift under an occupied reference even if nothing is frozen there.
             is_refused = not should_freeze and RejectReason.NOT_PERMITTED in results
             if is_refused and not await self._books.run_query(freezes.has_freeze, bank, reference):
@@ -391,19 +365,6 @@ class HitEnforcement:
         draft = Attest(*self._build_envelope(payer), int(Subject.PAUSE), int(action), basis)
         awaits_names = action is PauseAction.PAUSE and not has_hit
         return replace(draft, id=build_action_id(payment.digest, awaits_names))
-
-    def _build_amount_restrictions(self, payment: BankPayment) -> list[Restrict]:
-        """Return what blocks a held payment's amounts, as a hit does when it declines a payment."""
-        if payment.state is not PendingState.REVIEW:
-            return []
-        totals = Counter[str]()
-        for leg in payment.legs:
-            totals[leg.asset] += leg.amount_minor
-        target = AccountId(payment.payer), False, False, payment.digest
-        return [
-            Restrict(*self._build_envelope(), *target, int(RestrictionFlag.BLOCK_AMOUNT), 0, *total)
-            for total in totals.items()
-        ]
 
     def _build_block(self, payment: StoppedPayment, blocks: bool) -> Restrict:
         """Return what blocks a stopped payment's amount, or lifts that block."""

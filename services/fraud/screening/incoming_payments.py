@@ -21,7 +21,6 @@ from tallystick.services.compliance.screening.hits import (
     Hit,
     ScreenedParty,
     find_uncleared_hit_ids,
-    holds_back_hits,
     list_uncleared_hits,
 )
 from tallystick.services.compliance.screening.requests import (
@@ -276,7 +275,7 @@ def _find_account_hits(
     hits: dict[bytes | None, list[Hit]] = defaultdict(list)
     for hit in list_uncleared_hits(connection, screener.vault, bank, accounts):
         hits[hit.party.account].append(hit)
-    if not hits or not holds_back_hits(connection, bank):
+    if not hits:
         return []
     findings = []
     digests, rows = DigestCache(), snapshot.tables.payments.c

@@ -22,20 +22,18 @@ from tallystick.services.compliance.cases.unlisted_hits import (
     hold_credit,
 )
 from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.gateway import GATEWAY
 from tallystick.services.database.tables.interbank import CHECKED_POSITION
-from tallystick.services.database.tables.screening import SETTINGS
 from tallystick.services.fraud.screening.screener import Screener
 from tallystick.services.sql.server_identity import read_server_identity
 
-_SEARCH_QUERY: Final = (
-    select(SETTINGS.c.bank, CHECKED_POSITION)
-    .join_from(SETTINGS, CHECKED_POSITION, CHECKED_POSITION.c.grace_ms.is_not(None))
-    .where(SETTINGS.c.holds_back_hits)
+_SEARCH_QUERY: Final = select(GATEWAY.c.bank, CHECKED_POSITION).join_from(
+    GATEWAY, CHECKED_POSITION, CHECKED_POSITION.c.grace_ms.is_not(None)
 )
 
 
 class MissingMessages:
-    """Continues the gateway's search from its stored position, if the bank holds back hits."""
+    """Continues the gateway's search from its stored position."""
 
     def __init__(self, screener: Screener, clock_ms: Callable[[], int]) -> None:
         self._books, self._vault, self._clock_ms = screener.books, screener.vault, clock_ms

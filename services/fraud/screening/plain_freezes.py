@@ -21,11 +21,11 @@ _OBSTRUCTED: Final = RejectReason.TOO_MANY_RESTRICTIONS, RejectReason.NOT_PERMIT
 
 
 async def submit_freezes(
-    submit: SubmitRestrictions, drafts: Sequence[Restrict], allows_plain_freeze: bool
+    submit: SubmitRestrictions, drafts: Sequence[Restrict]
 ) -> list[RejectReason | None]:
     """Send freezes or their lifts, and return the reason for each one that has no effect."""
     reasons = await submit(drafts)
-    holders = {draft.holder for draft in drafts if allows_plain_freeze}
+    holders = {draft.holder for draft in drafts}
     fallbacks = await _submit_fallbacks(submit, drafts, reasons, holders)
     return [fallbacks.get(index, reason) for index, reason in enumerate(reasons)]
 

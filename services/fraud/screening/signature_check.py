@@ -3,6 +3,9 @@
 Each check runs in the transaction that reads the decision. `undo_unsigned_decisions` then reopens
 what failed, so that officers can decide again. It also checks all decisions once an hour, including
 those that no payment has used.
+
+Without a log, no decision counts. None is undone either, because the log's start adopts the
+unsigned decisions that releases up to 0.6.0 stored.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -32,6 +35,8 @@ from tallystick.services.compliance.screening.lists import ListVersion, list_ver
 from tallystick.services.compliance.screening.outdated_results import outdate_results
 from tallystick.services.compliance.screening.policy import Policy, Release, Settings
 from tallystick.services.compliance.screening.signed_log import (
+    NOT_STARTED,
+    SETUP_REMEDY,
     build_entry_reader,
     lock_policy,
     read_policy,
@@ -72,20 +77,20 @@ class SignatureCheck:
         """By bank: the log's epoch at the latest full check, and when the next is due."""
         self._refused_hits: set[bytes] = set()
         self._checked_lists: dict[tuple[int, str], object] = {}
-        self._enforcing_banks: set[int] = set()
+        self._banks_with_log: set[int] = set()
 
     def require_lists(
         self, connection: Connection, bank: int, versions: Sequence[ListVersion]
     ) -> Settings:
         """Check that these lists lack nothing, and return the weakest permitted settings."""
         policy = self._read_policy(connection, bank)
-        if not policy.is_enforced:
+        if not policy.is_started:
             return Settings()
         if policy.error:
             raise NotSigned(
-                f"the screening log is not trusted, because {policy.error}; run `tallystick bank setup`"
+                f"the screening log is not trusted, because {policy.error}; {SETUP_REMEDY}"
             )
-        self._enforcing_banks.add(bank)
+        self._banks_with_log.add(bank)
         for name, marks in policy.lists.items():
             version = next((version for version in versions if version.name == name), None)
             state = version and version.digest, marks
@@ -113,6 +118,8 @@ class SignatureCheck:
             hits = load_hits_for_people(connection, self._vault, bank, [person])
             ids = [hit.id for hit in hits if hit.state == "cleared" and hit.matches]
             if self.find_unsigned_hits(connection, bank, ids):
+                if not self._read_policy(connection, bank).is_started:
+                    raise NotSigned(NOT_STARTED)
                 raise NotSigned("a decision lacks the signatures of two reviewers")
 
     def verify_states(
@@ -141,9 +148,10 @@ class SignatureCheck:
     def find_unsigned_hits(
         self, connection: Connection, bank: int, ids: Collection[bytes]
     ) -> set[bytes]:
-        """Return those of these hits that need a signed clearance and have none."""
-        if not ids or not (policy := self._read_policy(connection, bank)).is_enforced:
+        """Return those of these hits that have no signed clearance."""
+        if not ids:
             return set()
+        policy = self._read_policy(connection, bank)
         hits = load_hits(connection, self._vault, bank, ids)
         signed = {
             hit.id
@@ -156,7 +164,7 @@ class SignatureCheck:
 
     async def undo_unsigned_decisions(self, database: Database) -> None:
         """Reopen the hits, and cancel the returns and waivers, that lack signatures."""
-        for bank in sorted(self._enforcing_banks):
+        for bank in sorted(self._banks_with_log):
             epoch = (await database.read(self._read_policy, bank)).epoch
             swept_epoch, due_s = self._sweeps.get(bank, ("", 0.0))
             is_due = epoch != swept_epoch or monotonic() >= due_s

@@ -225,7 +225,7 @@ class CaseFile(CaseSummary, frozen=True, kw_only=True):
     customer_flows: list[CaseMoneyFlow] = []
     """The flows of the first three `customers` by counterparty. `flow` is by ledger account."""
     statements: list[str] | UnsetType = UNSET
-    """If your bank requires signatures: the text to sign for each clearance, return and waiver."""
+    """The text to sign for each clearance, return and waiver, once your bank has a signed log."""
 
 
 class ScreeningChange(Struct, frozen=True, kw_only=True):
@@ -290,7 +290,7 @@ class OpenHits(Struct, frozen=True, kw_only=True):
     """Pass this as `offset` to get the next page."""
     batches: list[WaitingHitBatch] = []
     statement: str | None = None
-    """With `ids`, if your bank requires signatures: the text to sign to clear these hits."""
+    """With `ids`, once your bank has a signed log: the text to sign to clear these hits."""
 
 
 class HitBatchResult(Struct, frozen=True, kw_only=True):

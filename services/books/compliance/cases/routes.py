@@ -98,8 +98,8 @@ class NewCaseEvent(Model):
     no_freeze_reason: str | None = None
     """For `confirm_hit`: a reason not to freeze the customer's accounts. Omit it to freeze them."""
     signature: str = ""
-    """For `clear_hit`, `return_payment` and `waive_step`, if the case has `statements`: your
-    EIP-712 signature on the decision's statement, in hex."""
+    """For `clear_hit`, `return_payment` and `waive_step`: your EIP-712 signature on the
+    decision's entry in the case's `statements`, in hex."""
 
 
 class ScreeningChangeDecision(Model):
@@ -119,7 +119,7 @@ class HitBatchDecision(Model):
     text: str
     """The reason, up to 4,000 characters."""
     signature: str = ""
-    """For `clear_hit`, if the hits have a `statement`: your EIP-712 signature on it, in hex."""
+    """For `clear_hit`: your EIP-712 signature on the hits' `statement`, in hex."""
 
 
 @ROUTES.add(
