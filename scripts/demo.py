@@ -7,56 +7,27 @@ separate directory and stops every process that it started, unless `--keep` is g
 
 import argparse
 import sys
-import textwrap
 from pathlib import Path
 
 from demos.audit import AuditDemo
-from demos.compliance import ComplianceDemo
-from demos.consortium import ConsortiumDemo
 from demos.display import DemoConsole
-from demos.fraud import FraudDemo
-from demos.iso import IsoDemo
 from demos.network import Demo
 from demos.production import ProductionDemo
-from demos.recovery import RecoveryDemo
 from demos.services import ServicesDemo
 from demos.settlement import SettlementDemo
-from demos.treasury import TreasuryDemo
-from demos.upgrade import UpgradeDemo
 from localnet.errors import ScriptError
 from tallystick.wallet.errors import WalletError
 
 DEMOS: dict[str, type[Demo]] = {
     "settlement": SettlementDemo,
     "production": ProductionDemo,
-    "treasury": TreasuryDemo,
-    "iso": IsoDemo,
-    "compliance": ComplianceDemo,
-    "fraud": FraudDemo,
-    "consortium": ConsortiumDemo,
-    "recovery": RecoveryDemo,
-    "upgrade": UpgradeDemo,
     "services": ServicesDemo,
     "audit": AuditDemo,
 }
-ALIASES = {
-    "confidential": "iso",
-    "controls": "compliance",
-    "custody": "production",
-    "disaster": "recovery",
-    "dvp": "treasury",
-    "ledger": "recovery",
-    "monitoring": "fraud",
-    "settlement-day": "treasury",
-    "waiting": "compliance",
-}
-"""Released names, and the demo that covers each one's subject."""
 
 
 def format_demo_list() -> str:
-    lines = [f"{name:11} {demo.headline}" for name, demo in DEMOS.items()]
-    aliases = ", ".join(f"{alias} ({name})" for alias, name in ALIASES.items())
-    return "\n".join([*lines, "", textwrap.fill(f"Aliases: {aliases}", 80)])
+    return "\n".join(f"{name:11} {demo.headline}" for name, demo in DEMOS.items())
 
 
 def parse_options(arguments: list[str]) -> argparse.Namespace:
@@ -66,7 +37,7 @@ def parse_options(arguments: list[str]) -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    names = [*DEMOS, *ALIASES]
+    names = list(DEMOS)
     add("name", nargs="?", default=names[0], choices=names, metavar="NAME", help="the demo to run")
     add("--list", action="store_true", help="list the demos and exit")
     add("--keep", action="store_true", help="leave the network running and show how to use it")
@@ -95,7 +66,7 @@ def main(arguments: list[str]) -> int:
     try:
         for path in filter(None, (options.folder, options.json)):
             create_parent_directory(path)
-        DEMOS[ALIASES.get(options.name, options.name)](console, options).run()
+        DEMOS[options.name](console, options).run()
     except (ScriptError, WalletError) as error:
         console.print_failure(str(error))
         return 1

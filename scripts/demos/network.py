@@ -10,27 +10,19 @@ import json
 import shutil
 import sys
 import time
-from collections.abc import Callable, Iterable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from demos.display import DemoConsole
 from demos.terminal import Terminal
 from localnet.errors import ScriptError
 from localnet.gateway import open_root_wallet
 from localnet.network import BOOKS, OBSERVER, LocalNetwork, stop_leftover_processes
-from localnet.waiting import TIMEOUT_S
-from tallystick import BlockingWallet, Interim, Outcome, Rejected, Settled
-from tallystick.contracts.protocol_levels import NEWEST
+from tallystick import BlockingWallet, Outcome, Settled
 
 CENTRAL_BANK = "central-bank"
 ROLE_LABELS = {OBSERVER: "read-only observer", BOOKS: "history and web pages"}
-THREADS_MAX = 64
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 
 class Demo:
@@ -97,17 +89,11 @@ class Demo:
             for name in names:
                 network.wait_ready(name)
                 advance(1)
-        self.upgrade_new_network()
         for name in names:
             self.console.print_line(
                 f"{name:10} process {network.running[name].pid:<8} {network.get_endpoint(name)[0]}"
                 f"   [dim]{ROLE_LABELS.get(name, 'validator')}[/]"
             )
-
-    def upgrade_new_network(self) -> None:
-        """Raise the protocol level from 1, at which a new network starts."""
-        self.terminal.execute(f"network level raise --latest --as {CENTRAL_BANK}")
-        self.network.wait_for_level(NEWEST)
 
     def run_chapters(self) -> None:
         """Run the chapters after the first."""
@@ -186,30 +172,10 @@ def clear_folder(folder: Path) -> None:
         shutil.rmtree(folder)
 
 
-def map_concurrently(function: Callable[[T], R], items: Iterable[T]) -> list[R]:
-    """Call `function` for all items at the same time, and return the results in their order."""
-    with ThreadPoolExecutor(THREADS_MAX) as pool:
-        return list(pool.map(function, items))
-
-
 def require_settled(outcome: Outcome) -> Settled:
     if not isinstance(outcome, Settled):
         raise ScriptError(f"a transaction did not settle: {outcome}")
     return outcome
-
-
-def wait_until_final(wallet: BlockingWallet, outcome: Outcome) -> Outcome:
-    """Return `outcome` if it is final, and otherwise wait for the payment's final outcome."""
-    if isinstance(outcome, Interim):
-        return wallet.wait_for_outcome(outcome, timeout_s=TIMEOUT_S)
-    return outcome
-
-
-def describe_outcome(outcome: Outcome) -> str:
-    """Return the reason code of a rejection, the state of a pending payment, or the outcome."""
-    if isinstance(outcome, Rejected):
-        return outcome.reason.code
-    return outcome.state if isinstance(outcome, Interim) else type(outcome).__name__.lower()
 
 
 def format_money(amount_minor: int) -> str:

@@ -11,8 +11,6 @@ from demos.display import DemoConsole
 from localnet.network import query_tallystick, run_tallystick
 
 FAILURE: Final = range(1, 256)
-ANY_EXIT: Final = range(256)
-PASSWORD: Final = "--password-file password"  # noqa: S105  # the option, not a secret
 
 
 @dataclass
@@ -54,19 +52,6 @@ class Terminal:
         """Write a file that only its owner can read."""
         (self.folder / name).touch(0o600)
         (self.folder / name).write_text(text)
-
-    def create_key(self, name: str) -> str:
-        """Create the keystore NAME.json, which `PASSWORD` opens, and return its public key."""
-        self.write_file("password", "for trying out\n")
-        return str(self.query(f"keys new {name}.json --fast {PASSWORD}")["public_key"])
-
-    def issue_token(self, network: Path, subject: str, bank: str, *scopes: str) -> None:
-        """Write SUBJECT.jwt with a token from the identity provider of the network in `network`."""
-        options = [f"--scope={scope}" for scope in scopes]
-        if bank:
-            options.append(f"--participant={bank}")
-        args = "network", "token", str(network), "--subject", subject, *options
-        self.write_file(f"{subject}.jwt", query_tallystick(self.folder, *args)["token"])
 
     def verify_offline(self, name: str, description: str) -> None:
         """Check that a receipt or proof verifies offline, and fails after one byte is changed."""

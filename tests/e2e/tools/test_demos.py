@@ -11,7 +11,6 @@ import pytest
 
 import demo
 from demos.network import Demo
-from localnet.releases import find_release_unavailable_reason
 from localnet.waiting import TIMEOUT_S
 from tests import forked_demo
 from tests.e2e.tools import observability
@@ -19,24 +18,6 @@ from tests.selection import mark_long_after
 
 SUMMARIES = {
     "settlement": {"balances_equal": True, "supply_conserved": True},
-    "treasury": {
-        "intraday repo": "repaid",
-        "unmatched deal": "expired",
-        "after the cut-off": "AFTER_CUSTOMER_CUTOFF",
-        "left at the close": "UNSETTLED_AT_CLOSE",
-        "statements": "match",
-    },
-    "iso": {"settled": 20, "ISO 20022": "ACSC, RJCT", "netted together": 3},
-    "compliance": {
-        "lapsed": "expired",
-        "over the monthly limit": "LIMIT_EXCEEDED",
-        "under a court order": "DECLINED",
-        "separate lists": "DECLINED, settled, settled, DECLINED",
-        "wages paid once": 80,
-        "pending payments ended": 4,
-        "listed party got": "0.00",
-    },
-    "fraud": {"patterns with one case": 5, "without the service": "held, settled, settled"},
     "production": {
         "withdrawal": "ACSC",
         "reserve surplus": 0,
@@ -53,26 +34,14 @@ SUMMARIES = {
         "blocked_incoming": "4,820.00 EUR",
         "reconciled": ["bank-a", "bank-b"],
     },
-    "consortium": {
-        "validators": 5,
-        "vote key replaced": True,
-        "while suspended": "DECLINED",
-        "settled after reinstatement": 2,
-    },
-    "recovery": {"receipts_lost": 0},
-    "upgrade": {"limit": "750,000.00 USD"},
     "audit": {
         "replay": {"sound": True, "worker_killed": True},
         "export": {"answers": 3, "sound": True, "edit_caught": True},
     },
 }
 """Part of each demo's summary. tests/services/test_service_outages.py runs the services demo."""
-RAFT_DEMOS = ("settlement", "treasury", "compliance", "production", "consortium", "recovery")
-"""The demos that stop or change validators. test_releases.py covers an upgrade under Raft."""
-RELEASED_NAMES = (
-    "settlement ledger disaster upgrade consortium confidential waiting controls compliance "
-    "monitoring custody dvp settlement-day iso fraud services audit"
-)
+RAFT_DEMOS = ("settlement", "production")
+"""The demos that stop validators."""
 
 
 @pytest.mark.timeout(900)
@@ -84,8 +53,6 @@ RELEASED_NAMES = (
     ],
 )
 def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path: Path) -> None:
-    if name == "upgrade" and (reason := find_release_unavailable_reason()):
-        pytest.skip(reason)
     if name == "audit":
         pytest.importorskip("ray", reason="only ./scripts/setup --all installs Ray")
     summary_file, folder = tmp_path / "summary.json", tmp_path / "new" / "network"
@@ -110,9 +77,6 @@ def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path:
         assert "Try next" in ending
         reasons = {"CAP_PER_PAYMENT", "ID_TAKEN", "INSUFFICIENT_FUNDS", "ROLLING_TOTAL"}
         assert set(summary["rejected"]) == reasons
-    if name == "iso":
-        assert summary["views"]["deal, bank-b to bank-c"] == ["bank-b", "bank-c", "regulator"]
-        assert summary["views"]["netted, bank-c to bank-a"] == ["bank-a", "bank-c", "regulator"]
     if name != "audit":  # it starts no validators
         roots = summary["state_roots"]
         assert (len(roots), len(set(roots.values()))) == (4 if name == "production" else 5, 1)
@@ -125,11 +89,8 @@ def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path:
         assert observability.list_empty_panels(folder / "bank-b") == []
 
 
-def test_every_demo_is_tested_and_every_released_name_selects_one() -> None:
+def test_every_demo_is_tested_and_settlement_is_the_default() -> None:
     assert {*SUMMARIES, "services"} == set(demo.DEMOS)
-    for name in RELEASED_NAMES.split():
-        options = demo.parse_options([name, "--keep", "--engine", "raft"])
-        assert demo.ALIASES.get(options.name, options.name) in demo.DEMOS
     assert demo.parse_options([]).name == "settlement"
 
 

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from demos.iso_cross_check import MessageValidator
 from tallystick import hub
 from tallystick.__main__ import app
 from tallystick.hub.builders import build_message
 from tallystick.hub.samples import CREDITOR, DEBTOR, SAMPLE_TYPES
+from tests.unit.hub.message_validator import MessageValidator
 from tests.unit.network.iso20022.samples import (
     UETR,
     parse_single_message,

@@ -18,7 +18,7 @@ from xsdata.formats.dataclass.parsers import XmlParser
 from xsdata.formats.dataclass.parsers.config import ParserConfig
 
 PUBLISHED_SCHEMAS: Final = (
-    Path(__file__).resolve().parents[2].parent / "shared" / "vectors" / "iso20022" / "xsd"
+    Path(__file__).resolve().parents[3].parent / "shared" / "vectors" / "iso20022" / "xsd"
 )
 """The optional directory of published schemas, next to this checkout."""
 _NAMESPACE: Final = re.compile(r"urn:iso:std:iso:20022:tech:xsd:(\w+\.\d{3}\.\d{3}\.\d{2})")
@@ -29,9 +29,6 @@ class MessageValidator:
 
     def __init__(self, schema_folder: Path = PUBLISHED_SCHEMAS) -> None:
         self._schema_folder = schema_folder if schema_folder.is_dir() else None
-        self.name = (
-            "lxml and the published schemas" if self._schema_folder else "xsdata and pyiso20022"
-        )
         self._parser = XmlParser(
             config=ParserConfig(fail_on_unknown_properties=True, fail_on_converter_warnings=True)
         )
