@@ -17,14 +17,9 @@ import tallystick
 from reference.docstrings import to_markdown
 from reference.formatting import render_table, wrap
 from tallystick.deploy.alerts.prometheus_config import ALERTS
-from tests.unit.public_api.glossary import read_renames
 
 ROOT = Path(__file__).resolve().parents[3]
 REFERENCE = ROOT / "docs/reference"
-EARLIER_NAMES = {earlier.removeprefix("Wallet.") for earlier, _ in read_renames("Python")}
-"""The public names that only the glossary lists."""
-MOVED_PAGES = ("operating/alarms.md",)
-"""Pages that only forward the links in released alerting rules."""
 
 needs_mkdocs = pytest.mark.skipif(
     find_spec("mkdocs") is None, reason="MkDocs is not installed (./scripts/setup --docs)"
@@ -57,15 +52,13 @@ def test_sdk_reference_lists_every_public_name() -> None:
         names = [
             export
             for export in module.__all__
-            if not isinstance(getattr(module, export), ModuleType) and export not in EARLIER_NAMES
+            if not isinstance(getattr(module, export), ModuleType)
         ]
         assert [name for name in names if f"| [`{name}`]" not in page] == []
     methods = [
         name
         for name in dir(tallystick.Wallet)
-        if not name.startswith("_")
-        and callable(getattr(tallystick.Wallet, name))
-        and name not in EARLIER_NAMES
+        if not name.startswith("_") and callable(getattr(tallystick.Wallet, name))
     ]
     assert [name for name in methods if not re.search(rf"`(Wallet\.)?{name}`", page)] == []
 
@@ -73,7 +66,7 @@ def test_sdk_reference_lists_every_public_name() -> None:
 def test_index_and_navigation_list_every_page() -> None:
     folder = ROOT / "docs"
     pages = {path.relative_to(folder).as_posix() for path in folder.rglob("*.md")}
-    pages -= {"README.md", *MOVED_PAGES}
+    pages -= {"README.md"}
     index = set(re.findall(r"\]\(([^)#]+)", (folder / "README.md").read_text("utf-8")))
     navigation = set(re.findall(r"\S+\.md", (ROOT / "mkdocs.yml").read_text("utf-8")))
     assert (pages - index, pages - navigation) == (set(), set())
@@ -127,10 +120,9 @@ def test_site_builds_without_external_resources(tmp_path: Path) -> None:
     assert code == 0, output
     assert "idempotency" in (tmp_path / "search/search_index.json").read_text("utf-8")
     assert (tmp_path / "repository/GLOSSARY.html").is_file()
-    released_page = (tmp_path / "operating/alarms.html").read_text("utf-8")
+    alerts_page = (tmp_path / "operations/alarms.html").read_text("utf-8")
     for alert in ALERTS:
-        link = f'<a href="../operations/alarms.html#{alert.anchor}">'
-        assert f'id="{alert.anchor}">{link}' in released_page
+        assert f'id="{alert.anchor}"' in alerts_page
     for page in tmp_path.rglob("*.html"):
         html = page.read_text("utf-8")
         assert not re.search(r'<(script|link|img)[^>]*(src|href)="(https?:)?//', html), page
