@@ -3,11 +3,9 @@
 import argparse
 import tomllib
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import permutations
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -16,14 +14,12 @@ from benches.payment_hubs import INSTANT, GatewayAddress
 from benches.screened_network import BANKS, LIST_FILE, BenchBank
 from localnet.consortium import SERVICES, Consortium
 from localnet.errors import ScriptError
-from localnet.gateway import get_root_account, open_root_wallet
 from localnet.network import BOOKS, LocalNetwork, find_free_ports, get_first_port, read_command_line
 from localnet.process_usage import list_children
 from localnet.production import PRUNING_VALIDITY_S, ProductionNetwork
 from localnet.waiting import TIMEOUT_S
 from servers import postgres
 from servers.server_folder import ServerDirectory
-from tallystick.cli.controls.reports import STARTER_TEMPLATE
 from tallystick.deploy.bank.layout import HUB_TOKEN
 from tallystick.deploy.sandbox.founding import format_toml
 
@@ -45,7 +41,7 @@ class BankPair:
 
 @contextmanager
 def run_minimal_banks(folder: Path, options: argparse.Namespace) -> Iterator[BankPair]:
-    """Run banks that pay from their root accounts, on validators that do not prune."""
+    """Run banks that have no `bank.toml`, on validators that do not prune."""
     with (
         run_databases(BANKS if options.postgres else ()) as (urls, database_pids),
         screened_network.run_validators(folder, options.members, options.confidential) as network,
@@ -53,14 +49,8 @@ def run_minimal_banks(folder: Path, options: argparse.Namespace) -> Iterator[Ban
         names = screened_network.write_sanctions_list(folder, options.names)
         banks = _start_minimal_banks(network, urls, INSTANT in options.channels)
 
-        def fetch_balance() -> int:
-            with open_root_wallet(network, BANKS[1]) as wallet:
-                return int(wallet.balance(confirmed=True).minor.get("EUR", 0))
-
         payer, payee = (
-            GatewayAddress(
-                hub.folder / "messages", hub.port, hub.certificate, network.token(hub.bank)
-            )
+            GatewayAddress(hub.folder / "messages", hub.port, hub.certificate, hub.hub_token)
             for hub in (bank.gateway for bank in banks)
         )
         others = (_add_gateway(banks[0], payer, n) for n in range(2, options.postgres + 1))
@@ -70,7 +60,7 @@ def run_minimal_banks(folder: Path, options: argparse.Namespace) -> Iterator[Ban
             names,
             network.pids | database_pids,
             lambda: list(map(BenchBank.wait_for_fraud_service, banks)),
-            fetch_balance,
+            banks[1].fetch_balance_minor,
         )
 
 
@@ -107,16 +97,11 @@ def _start_minimal_banks(
     network: LocalNetwork, urls: Mapping[str, str], is_instant: bool
 ) -> list[BenchBank]:
     """Apply the starter limits, fund the payer, and start both banks' services."""
-    with open_root_wallet(network, "central-bank") as governor:
-        funding = governor.issue(get_root_account(network, BANKS[0]), "1000000.00", "EUR")
-        if not (funding and governor.apply_change(STARTER_TEMPLATE)):
-            raise ScriptError("the ledger rejected the funding or the starter limits")
-    banks = [BenchBank.create(network, name, urls.get(name, ""), is_instant) for name in BANKS]
-    with ThreadPoolExecutor() as pool:
-        list(pool.map(BenchBank.start_screening, banks))
-    for bank, peer in permutations(banks, 2):
-        bank.gateway.trust_gateway(peer.gateway)
+    banks = screened_network.create_banks(network, {name: urls.get(name, "") for name in BANKS})
+    screened_network.fund_accounts(network, [banks[0].gateway.account])
     for bank in banks:
+        screened_network.add_settings(bank.gateway.config, {"instant": is_instant})
+        bank.start_books_and_screening()
         bank.launch("gateway", "iso", bank.gateway.config)
     for bank in banks:
         process = network.running[f"{bank.gateway.bank} gateway"]

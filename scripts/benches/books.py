@@ -1,9 +1,8 @@
-"""Measure the books service's effect on the nodes, its lag, and its response times.
+"""Measure the books service's effect on the nodes, its lag, and its indexing rate.
 
 Four nodes, the load generator and the books service share this machine's CPUs. Intervals with and
 without the service alternate, so that drift affects both equally. The service then indexes the
-whole ledger from scratch, rebuilds its tables, and is queried about a very busy account
-(`benches.busy_books`).
+whole ledger from scratch, and rebuilds its tables.
 """
 
 import argparse
@@ -13,9 +12,6 @@ from functools import partial
 from pathlib import Path
 from statistics import fmean
 
-from rich.table import Table
-
-from benches.busy_books import measure_busy_account
 from benches.measurement import (
     LoadProcess,
     alternate,
@@ -160,25 +156,16 @@ def measure(folder: Path, options: argparse.Namespace) -> Result:
         rate_without, rate_with = map(fmean, rates)
         log_progress("indexing the ledger from scratch, and rebuilding the tables")
         indexing = measure_catch_up(network, rate_without) | measure_rebuild(network)
-    log_progress(f"querying a busy account with {options.payments:,} payments")
     return {
         "lag_ms": {"p50": percentile(lags, 50), "p95": percentile(lags, 95)},
         "settled_per_s": {"without": round(rate_without), "with": round(rate_with)},
         "kept": round(rate_with / rate_without, 3),
         **indexing,
-        "busy": measure_busy_account(options.payments, folder),
     }
-
-
-def build_table(result: Result) -> Table:
-    table = build_figure_table("books service with four nodes", ROWS, result)
-    for name, value in result["busy"].items():
-        table.add_row(f"busy account: {name.replace('_', ' ')}", f"{value:,}", "")
-    return table
 
 
 def main(words: list[str]) -> int:
     parser = BenchParser("books", __doc__)
     parser.add_number("--seconds", 15, "length of each interval", 1)
-    parser.add_number("--payments", 5_000_000, "number of payments of the busy account")
-    return run_and_report(measure, build_table, parser.parse_args(words))
+    render = partial(build_figure_table, "books service with four nodes", ROWS)
+    return run_and_report(measure, render, parser.parse_args(words))

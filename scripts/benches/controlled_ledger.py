@@ -1,24 +1,18 @@
 """One validator's real ledger and encrypted store, without consensus, for paired benchmarks.
 
-The protocol level, the accounts and the limit rows are written directly into the genesis state.
-The transactions carry their account's key but no valid signature, which execution never checks.
+The newest protocol level, the accounts and the limit rows are written directly into the genesis
+state. The transactions carry their account's key but no valid signature, which execution never
+checks.
 """
 
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing
 from functools import cache
 from hashlib import sha256
-from itertools import cycle, islice, pairwise, permutations
 from pathlib import Path
-from random import Random
-from tempfile import TemporaryDirectory
-from typing import Any, Final, TypeAlias
-
-from msgspec.structs import replace
+from typing import Final, TypeAlias
 
 from benches.crafted_ledger import build_level_records, finalize_block
-from tallystick.common.errors import require_present
 from tallystick.contracts import Account, BlockResult
 from tallystick.contracts.aml.control_state import (
     RECEIVED,
@@ -27,7 +21,7 @@ from tallystick.contracts.aml.control_state import (
     ensure_counter_rings,
 )
 from tallystick.contracts.aml.counters import SLOT_MS
-from tallystick.contracts.protocol_levels import LEVELS
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.control_records import (
     POLICY_RECORD,
     PolicyRecord,
@@ -36,13 +30,11 @@ from tallystick.network.proofs.control_records import (
     customer_key,
     policy_key,
 )
-from tallystick.network.proofs.receipts import OUTCOME, Status
-from tallystick.network.wire.bounds import CUSTOMER_ACCOUNTS_MAX, LIMIT_ROWS_MAX, QUEUE_PAYMENTS_MAX
-from tallystick.network.wire.ids import AccountId, NodeId
-from tallystick.network.wire.transactions import Instruction, Leg, Transaction, Transfer
+from tallystick.network.wire.bounds import CUSTOMER_ACCOUNTS_MAX, LIMIT_ROWS_MAX
+from tallystick.network.wire.ids import AccountId, NodeId, PaymentId
+from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import body_id, encode
 from tallystick.network.wire.transactions.controls import LimitRow, Period
-from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.maintenance.store_factory import create_scratch_store
@@ -74,7 +66,7 @@ Records: TypeAlias = dict[bytes, bytes | None]
 Prefill: TypeAlias = Callable[[Mapping[bytes, Account]], Records]
 """Returns the controls records that a benchmark's accounts start with."""
 
-_BANK, _FIRST_QUEUE_BANK = 2, 100
+_BANK = 2
 _WITNESS: Final = sign_digest(1, bytes(32))
 
 
@@ -83,28 +75,28 @@ def account_ids(count: int) -> Sequence[bytes]:
     return [NETWORK.account(_BANK, 1 + index) for index in range(count)]
 
 
-def build_checked_body(
-    kind: type[Transaction], payer: bytes, id_: bytes, now_ms: int, **fields: Any
-) -> CheckedBody:
-    """Return a transaction as admission would pass it to the ledger."""
-    fields |= {"chain": NETWORK.chain, "lane": 0, "account": payer, "id": id_}
-    fields |= {
-        "valid_until_ms": now_ms + 30_000,
-        "payload_root": bytes(32),
-        "witnesses": (_WITNESS,),
-    }
-    transaction = kind(**fields)
-    raw = encode(transaction)
-    return CheckedBody(
-        raw, transaction, body_id(raw), NETWORK.digester.digest(transaction), payer + id_
+def build_transfer(
+    payer: bytes, payee: bytes, amount_minor: int, id_: bytes, now_ms: int
+) -> Transfer:
+    """Return a transfer with the accounts' key, but without a valid signature."""
+    return Transfer(
+        chain=NETWORK.chain,
+        lane=0,
+        account=AccountId(payer),
+        id=PaymentId(id_),
+        valid_until_ms=now_ms + 30_000,
+        payload_root=bytes(32),
+        creditor=AccountId(payee),
+        asset="USD",
+        amount_minor=amount_minor,
+        witnesses=(_WITNESS,),
     )
 
 
-def build_transfer(
-    payer: bytes, payee: bytes, amount_minor: int, id_: bytes, now_ms: int
-) -> CheckedBody:
-    fields = {"creditor": payee, "asset": "USD", "amount_minor": amount_minor}
-    return build_checked_body(Transfer, payer, id_, now_ms, **fields)
+def build_checked_body(transfer: Transfer) -> CheckedBody:
+    """Return a transfer as admission would pass it to the ledger."""
+    raw, digest = encode(transfer), NETWORK.digester.digest(transfer)
+    return CheckedBody(raw, transfer, body_id(raw), digest, transfer.account + transfer.id)
 
 
 def build_full_counters(accounts: Mapping[bytes, Account]) -> Records:
@@ -143,7 +135,6 @@ class BenchLedger:
     def __init__(
         self,
         folder: Path,
-        level: int,
         accounts: int,
         rows: tuple[LimitRow, ...] = (),
         prefill: Prefill | None = None,
@@ -152,7 +143,7 @@ class BenchLedger:
         self.store = create_scratch_store(folder, WRITE_BUFFER_BYTES)
         self.ledger = Ledger(NETWORK.genesis, self.store)
         self.account_ids = account_ids(accounts)
-        records = build_level_records(self.ledger, level)
+        records = build_level_records(self.ledger, NEWEST)
         for bank, policy_rows in (None, rows[:LIMIT_ROWS_MAX]), (_BANK, rows[LIMIT_ROWS_MAX:]):
             if policy_rows:
                 policy = PolicyRecord(
@@ -184,83 +175,3 @@ class BenchLedger:
         finalize_block(ledger, layer, ())
         self.store.write([ledger.rows.drain()])
         return time.thread_time() - start_s, layer.changes
-
-    def authorize(self, count: int, now_ms: int, until_ms: int) -> None:
-        """Open `count` authorizations, spread evenly over the accounts, until `until_ms`."""
-        rng, pairs = Random(2), pairwise(cycle(self.account_ids))
-        for start in range(0, count, 500):
-            bodies = []
-            for payer, payee in islice(pairs, min(500, count - start)):
-                leg = Leg(AccountId(payer), AccountId(payee), "USD", rng.randint(1, 50_000))
-                fields = {"legs": (leg,), "capturer": payee, "settle_by_ms": until_ms}
-                bodies.append(
-                    build_checked_body(Instruction, payer, rng.randbytes(32), now_ms, **fields)
-                )
-            self.append_block(bodies, now_ms)
-
-    def add_banks(self, count: int) -> list[bytes]:
-        """Add the root accounts of banks without funds, and return their ids."""
-        template = replace(self._get_account(self.account_ids[0]), serial=0, balances=())
-        banks = range(_FIRST_QUEUE_BANK, _FIRST_QUEUE_BANK + count)
-        roots: dict[bytes, Account] = {
-            NETWORK.account(bank): replace(template, participant=bank) for bank in banks
-        }
-        self.ledger.state.initialize(BlockResult(roots, {}, [], [], {}, [], {}))
-        self.store.write([self.ledger.rows.drain()])
-        return list(roots)
-
-    def fill_queues(self, roots: list[bytes], draw_amount: Callable[[Random], int]) -> None:
-        """Fill every bank's queue. Each bank pays only later ones, so nothing offsets."""
-        rng, now_ms = Random(2), CREATED_MS + 500
-        terms = {"options": InstructionOption.MAY_QUEUE.value, "settle_by_ms": now_ms + HOUR_MS}
-        for index, root in [*enumerate(roots)] * 2:
-            payees, bodies = [*roots[index + 1 :], self.account_ids[0]], []
-            for _ in range(QUEUE_PAYMENTS_MAX // 2):
-                legs = (
-                    Leg(AccountId(root), AccountId(rng.choice(payees)), "USD", draw_amount(rng)),
-                )
-                id_ = rng.randbytes(32)
-                bodies.append(
-                    build_checked_body(Instruction, root, id_, now_ms, legs=legs, **terms)
-                )
-            outcomes = self.append_block(bodies, now_ms)[1].outcomes
-            if any(OUTCOME.decode_trusted(outcome).status != Status.QUEUED for outcome in outcomes):
-                raise SystemExit("a payment was not queued")
-
-    def count_pending_payments(self) -> int:
-        return sum(
-            account.began - account.ended for account in map(self._get_account, self.account_ids)
-        )
-
-    def state_size_bytes(self, account_id: bytes) -> int:
-        """Return the size of an account's record and controls record together."""
-        account = self._get_account(account_id)
-        controls = self.ledger.state.record(controls_key(account_id, account.seed))
-        return len(account.encode()) + len(controls or b"")
-
-    def _get_account(self, account_id: bytes) -> Account:
-        return require_present(self.ledger.account(account_id), "no such account")
-
-
-def measure_state_growth(days: Sequence[int] = (1, 32, 64)) -> dict[int, int]:
-    """Return the bytes of state, after each of `days`, of an account that sends and receives a
-    payment every hour under `SIX_ROWS`.
-    """
-    sizes = {}
-    with TemporaryDirectory(prefix="tallystick-bench-") as folder:
-        bench = BenchLedger(Path(folder, "ledger"), max(LEVELS), 2, SIX_ROWS)
-        with closing(bench.store):
-            for hour in range(1, 24 * max(days) + 1):
-                id_, now_ms = hour.to_bytes(32, "big"), CREATED_MS + hour * HOUR_MS
-                pairs = permutations(bench.account_ids, 2)
-                bodies = [build_transfer(payer, payee, 100, id_, now_ms) for payer, payee in pairs]
-                if any(bench.append_block(bodies, now_ms)[1].reasons):
-                    raise SystemExit("a payment did not settle")
-                if hour / 24 in days:
-                    sizes[hour // 24] = bench.state_size_bytes(bench.account_ids[0])
-    return sizes
-
-
-def describe_growth(sizes: dict[int, int]) -> str:
-    summary = ", ".join(f"{size} bytes after day {day}" for day, size in sizes.items())
-    return f"State of an account that pays hourly under six windowed rows: {summary}"

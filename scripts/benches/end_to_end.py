@@ -7,7 +7,7 @@ network of the same kind without the banks' services. It is the mean of one meas
 banks run and one after, because a shared machine's speed drifts.
 
 Every payment has a UETR, a TxId, addresses, a remittance text, and two names that neither bank has
-seen. With --known-parties, one debtor pays the creditors of the warm-up, without a TxId or a text.
+seen.
 
 CPU time is measured at full load, and at two payments a second, where each is a separate batch.
 
@@ -34,7 +34,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Coroutine
 from functools import partial
-from itertools import cycle, islice, starmap
+from itertools import cycle
 from pathlib import Path
 from statistics import fmean
 from typing import Any, TypeVar
@@ -45,14 +45,12 @@ from rich.table import Table
 
 from benches import screened_network
 from benches.bank_pair import BankPair, run_minimal_banks, run_production_banks
-from benches.iso import build_transfer_xml
 from benches.measurement import percentile, run_concurrently, run_load
 from benches.payment_hubs import INSTANT, PaymentHubs, generate_new_payments, open_session
 from benches.runner import BenchParser, build_run_table, log_progress, run_and_report
 from benches.screened_network import BANKS
 from benches.settlement import SINGLE_CONNECTIONS, throughput
 from localnet.errors import ScriptError
-from localnet.process_usage import read_memory_mb
 from localnet.production import OPERATORS
 from servers.collector import run_collector
 from tallystick.server.process.supervisor import tune_garbage_collector
@@ -61,8 +59,7 @@ T = TypeVar("T")
 
 CHANNELS = ("folder", "http")
 AMOUNT_MINOR = 125
-"""The amount of each message that `build_transfer_xml` returns."""
-MEMORY_STEPS = 10
+"""The amount of each message of `benches.payment_hubs`."""
 OVERLOAD = 5
 INSTANT_IN_FLIGHT_MAX = 300
 SINGLE_BATCHES_PER_S = 2
@@ -164,34 +161,14 @@ async def measure_channels(
     return results
 
 
-async def measure_memory(
-    hubs: PaymentHubs, banks: BankPair, options: argparse.Namespace
-) -> dict[str, Any]:
-    """Return each gateway's private memory in MB after every round. The channels take turns."""
-    memory_mb: dict[str, list[int]] = {f"{bank} gateway": [] for bank in BANKS}
-    await hubs.open_connections(min(options.in_flight, options.payments))
-    for step in range(1, MEMORY_STEPS + 1):
-        for channel in CHANNELS:
-            await measure_rate(hubs, channel, options.payments // 2, options.in_flight)
-        await hubs.wait_for_all_files()
-        for name, readings in memory_mb.items():
-            readings.append(read_memory_mb(banks.pids[name]))
-        log_progress(f"round {step} of {MEMORY_STEPS}: {memory_mb}")
-    return memory_mb
-
-
 async def drive_hubs(banks: BankPair, options: argparse.Namespace) -> tuple[dict[str, Any], int]:
-    """Run the measurement that the options select. Return it and the number of payments."""
-    measure = measure_memory if options.memory else measure_channels
+    """Measure every channel. Return the results and the number of payments."""
     messages = generate_new_payments(banks.names)
-    if options.known_parties:
-        creditors = enumerate(islice(banks.names, options.creditors))
-        messages = starmap(build_transfer_xml, cycle(creditors))
     async with open_session(banks.payers[0]) as session:
         hubs = PaymentHubs(banks.payers, banks.payee, session, messages, options.spread)
         consumer = asyncio.create_task(hubs.consume_folders(options.timeout))
         acceptor = asyncio.create_task(hubs.accept_offers())
-        measurement = asyncio.create_task(measure(hubs, banks, options))
+        measurement = asyncio.create_task(measure_channels(hubs, banks, options))
         finished, unfinished = await asyncio.wait(
             (consumer, acceptor, measurement), return_when=asyncio.FIRST_COMPLETED
         )
@@ -245,9 +222,6 @@ def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
         return measure_tracing(folder, options)
     result = {"confidential": options.confidential, "production": options.production}
     result |= {"postgres": options.postgres, "rate": options.rate}
-    if options.memory:
-        memory_mb = measure_banks(folder / "banks", options)
-        return result | {"payments_per_round": options.payments, "memory_mb": memory_mb}
     plain_rates = [measure_plain_rate(folder / "before", options)]
     measured = measure_banks(folder / "banks", options)
     plain_rates.append(measure_plain_rate(folder / "after", options))
@@ -255,13 +229,6 @@ def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     for run in measured.values():
         run["ratio"] = round(run["per_s"] / plain_per_s, 3)
     return result | {"plain_per_s": plain_per_s, "plain_rates": plain_rates, "channels": measured}
-
-
-def build_memory_table(result: dict[str, Any]) -> Table:
-    table = Table("payments", *result["memory_mb"], title="Private memory, MB")
-    for step, readings in enumerate(zip(*result["memory_mb"].values(), strict=True), 1):
-        table.add_row(f"{step * result['payments_per_round']:,}", *map(str, readings))
-    return table
 
 
 def build_table(result: dict[str, Any]) -> Table:
@@ -292,13 +259,12 @@ def build_table(result: dict[str, Any]) -> Table:
 
 def parse_options(words: list[str]) -> argparse.Namespace:
     parser = BenchParser("end-to-end", __doc__)
-    parser.add_number("--payments", 5_000, "payments per channel, or per round of --memory", 1)
+    parser.add_number("--payments", 5_000, "payments per channel", 1)
     parser.add_number("--in-flight", 2_000, "payments that are incomplete at one time", 1)
     parser.add_number("--seconds", 10, "duration of each latency measurement and the plain rate", 1)
     parser.add_number("--rate", 50, "payments/s for the latency, or 0 for half the measured rate")
     parser.add_number("--names", 25_000, "names on the sanctions list")
     parser.add_number("--creditors", 1_000, "creditors that the warm-up pays", 1)
-    parser.add_flag("--known-parties", "pay only the creditors of the warm-up")
     parser.add_argument("--channels", nargs="+", choices=(*CHANNELS, INSTANT), default=CHANNELS)
     parser.add_number("--members", 4, "validators", 1)
     parser.add_number("--timeout", 120, "seconds without progress after which a payment is lost")
@@ -307,7 +273,6 @@ def parse_options(words: list[str]) -> argparse.Namespace:
     parser.add_number("--postgres", 0, "use PostgreSQL, with this many gateways at the payer")
     parser.add_flag("--spread", "send to all of the payer's gateways in turn")
     parser.add_flag("--overload", "also post five times the measured rate over HTTP")
-    parser.add_flag("--memory", "measure the gateways' memory over ten rounds instead")
     parser.add_number("--tracing", 0, "measure the cost of tracing instead, in this many pairs")
     options = parser.parse_args(words)
     if options.production and options.members != len(OPERATORS):
@@ -318,6 +283,4 @@ def parse_options(words: list[str]) -> argparse.Namespace:
 
 
 def main(words: list[str]) -> int:
-    options = parse_options(words)
-    render = build_memory_table if options.memory else build_table
-    return run_and_report(run_benchmark, render, options)
+    return run_and_report(run_benchmark, build_table, parse_options(words))

@@ -16,9 +16,8 @@ from pathlib import Path
 from statistics import fmean, median
 from typing import Any, Final
 
-from rich.console import Group
+from rich.table import Table
 
-from benches.controlled_ledger import describe_growth, measure_state_growth
 from benches.grown_ledger import prefill_ledgers
 from benches.measurement import LoadProcess, ThroughputResult, measure_throughput, run_network
 from benches.runner import BenchParser, Result, build_run_table, log_progress, run_and_report
@@ -48,12 +47,12 @@ class PrefilledNetwork:
     """A running network with a prefilled ledger, and its load generator."""
 
     def __init__(self, stack: ExitStack, folder: Path, accounts: int) -> None:
-        self.network = LocalNetwork.init(folder / f"accounts-{accounts}")
+        self.network = LocalNetwork.init_at_genesis(folder / f"accounts-{accounts}")
         prefill_ledgers(self.network, accounts)
         self.intervals: list[ThroughputResult] = []
         self._memory_mb = 0
-        stack.enter_context(run_network(self.network, latest_level=True))
-        self._load = stack.enter_context(LoadProcess("benches.load", self.network.folder))
+        stack.enter_context(run_network(self.network))
+        self._load = stack.enter_context(LoadProcess(self.network.folder))
         self._load.ask("adopt", accounts=accounts)
         self._initial_disk_usage = self._measure_disk_usage()
 
@@ -144,14 +143,13 @@ def measure(folder: Path, options: argparse.Namespace) -> Result:
         "accounts": results,
         "throughput_ratio": round(median(ratios), 3),
         "throughput_ratios": [round(ratio, 3) for ratio in sorted(ratios)],
-        "state_bytes_by_day": measure_state_growth(),
     }
 
 
-def render(result: Result) -> Group:
+def render(result: Result) -> Table:
     runs = {f"{int(size):,} accounts": run for size, run in result["accounts"].items()}
     title = f"throughput, last ÷ first: {result['throughput_ratio']:.2f} (target: ≥ 0.9)"
-    return Group(build_run_table(title, runs, ROWS), describe_growth(result["state_bytes_by_day"]))
+    return build_run_table(title, runs, ROWS)
 
 
 def main(words: list[str]) -> int:

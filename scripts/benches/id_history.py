@@ -142,7 +142,7 @@ def measure(folder: Path, options: argparse.Namespace) -> Result:
         networks = []
         for count in (0, options.ids):
             log_progress(f"storing {count:,} ids")
-            network = LocalNetwork.init(folder / f"ids-{count}", members=1)
+            network = LocalNetwork.init_at_genesis(folder / f"ids-{count}", members=1)
             started_s = time.process_time()
             stored_id = fill_store(network, count)
             store_s = time.process_time() - started_s

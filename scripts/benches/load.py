@@ -3,7 +3,8 @@ JSON lines on standard input.
 
 `saturate` keeps a fixed number of batches in flight at every node. `paced` sends single payments at
 a fixed rate, regardless of the responses. `flood` sends more than the network can accept and
-resubmits what was refused. Each command returns one JSON line.
+resubmits what was refused. Each command returns one JSON line. `saturate` and `flood` end early and
+report `ran_out` if a bank has no presigned payment left.
 """
 
 import asyncio
@@ -23,7 +24,7 @@ import uvloop
 
 from benches.connection_pool import ConnectionPool
 from benches.grown_ledger import list_bank_accounts, shared_signers
-from benches.measurement import percentile, read_commands
+from benches.measurement import percentile
 from localnet.bulk_client import (
     FINAL,
     REFUSED,
@@ -71,6 +72,9 @@ class ResponseTally:
     def __init__(self) -> None:
         self.settled = self.rejected = self.refused = self.open = 0
         self.lost_calls = self.refused_calls = 0
+        self.ran_out = False
+        """Whether a bank had no presigned payment left to send."""
+        self._started_s = time.monotonic()
         self.heights: list[tuple[float, int]] = []
         """(time, height), recorded whenever a response reports a new highest block."""
 
@@ -101,7 +105,9 @@ class ResponseTally:
         return sorted(pauses, reverse=True)[:5]
 
     def to_dict(self) -> dict[str, Any]:
-        return {name: count for name, count in vars(self).items() if name != "heights"}
+        """Return the counters, and the payments settled per second since they started."""
+        counters = {name: value for name, value in vars(self).items() if isinstance(value, int)}
+        return counters | {"settled_per_s": self.settled / (time.monotonic() - self._started_s)}
 
 
 class LoadGenerator:
@@ -119,7 +125,6 @@ class LoadGenerator:
             for name, node in assign_banks_to_nodes(network)
         ]
         self._rng = random.Random(7)
-        self._may_wait = False
 
     async def open(self) -> dict[str, Any]:
         """Open and fund every sender's account."""
@@ -140,15 +145,6 @@ class LoadGenerator:
                 accounts // len(self.banks),
             )
         return {"accounts": accounts}
-
-    async def choose(self, may_wait: bool) -> dict[str, Any]:
-        """Switch between Payments that may be held and Transfers, discarding all presigned
-        payments.
-        """
-        self._may_wait = may_wait
-        for bank in self.banks:
-            bank.ready.clear()
-        return {}
 
     async def sign(self, count: int) -> dict[str, Any]:
         """Sign `count` more payments, spread over banks and senders, to accounts of other banks."""
@@ -174,19 +170,16 @@ class LoadGenerator:
         while payee == payer:
             payee = self._rng.choice(self._rng.choice(self.banks).accounts)
         signer, id_ = bank.signers[index % len(bank.signers)], self._rng.randbytes(32)
-        return self.factory.transfer(signer, payer, payee, ASSET, AMOUNT_MINOR, id_, self._may_wait)
+        return self.factory.transfer(signer, payer, payee, ASSET, AMOUNT_MINOR, id_)
 
-    async def saturate(
-        self, seconds: float, in_flight: int, batch: int, fresh: bool = False
-    ) -> dict[str, Any]:
-        """Keep `in_flight` batches in flight at every node. With `fresh`, sign each batch just
-        before sending it, so that the load never runs out. Each batch in flight has its own
-        connection. The result includes this process's CPU time per settled payment.
+    async def saturate(self, seconds: float, in_flight: int, batch: int) -> dict[str, Any]:
+        """Keep `in_flight` batches in flight at every node, each on its own connection. The result
+        includes this process's CPU time per settled payment.
         """
         tally = ResponseTally()
         deadline = time.monotonic() + seconds
         workers = [
-            self._submit_until(bank, batch, deadline, tally, fresh)
+            self._submit_until(bank, batch, deadline, tally)
             for bank in self.banks
             for _ in range(in_flight)
         ]
@@ -196,16 +189,12 @@ class LoadGenerator:
         return tally.to_dict() | {"cpu_us_per_tx": round(cpu_us, 2)}
 
     async def _submit_until(
-        self, bank: Bank, batch: int, deadline: float, tally: ResponseTally, fresh: bool
+        self, bank: Bank, batch: int, deadline: float, tally: ResponseTally
     ) -> None:
-        while time.monotonic() < deadline:
-            bodies = (
-                [self._sign_payment(bank) for _ in range(batch)]
-                if fresh
-                else take_presigned(bank, batch)
-            )
-            if not bodies:
-                raise ScriptError("ran out of presigned payments; sign more in advance")
+        while time.monotonic() < deadline and not tally.ran_out:
+            if not (bodies := take_presigned(bank, batch)):
+                tally.ran_out = True
+                return
             try:
                 reply = await bank.pool.submit(bodies, FINAL, 20_000)
             except OSError:
@@ -300,11 +289,12 @@ class LoadGenerator:
         number = 0
         while time.monotonic() < started_s + seconds:
             bank = self.banks[number % len(self.banks)]
-            bodies = take_presigned(bank, batch)
-            if bodies:
-                task = asyncio.create_task(self._submit_and_requeue(bank, bodies, tally))
-                pending_tasks.add(task)
-                task.add_done_callback(pending_tasks.discard)
+            if not (bodies := take_presigned(bank, batch)):
+                tally.ran_out = True
+                break
+            task = asyncio.create_task(self._submit_and_requeue(bank, bodies, tally))
+            pending_tasks.add(task)
+            task.add_done_callback(pending_tasks.discard)
             number += 1
             await asyncio.sleep(max(0.0, started_s + number * batch / rate - time.monotonic()))
         ended_s = time.monotonic()
@@ -369,11 +359,12 @@ def assign_banks_to_nodes(network: LocalNetwork) -> list[tuple[str, str]]:
     return [(bank, members[index % len(members)]) for index, bank in enumerate(banks)]
 
 
-async def serve_commands(generator_type: type[LoadGenerator]) -> None:
+async def serve_commands() -> None:
     """Execute commands from standard input until it is closed."""
-    generator = generator_type(LocalNetwork(Path(sys.argv[1])))
+    generator = LoadGenerator(LocalNetwork(Path(sys.argv[1])))
     tune_garbage_collector()
-    async for command in read_commands():
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        command = json.loads(line)
         name = command.pop("do")
         result = await getattr(generator, name)(**command)
         print(json.dumps(result), flush=True)
@@ -383,4 +374,4 @@ async def serve_commands(generator_type: type[LoadGenerator]) -> None:
 
 
 if __name__ == "__main__":
-    uvloop.run(serve_commands(LoadGenerator))
+    uvloop.run(serve_commands())

@@ -1,6 +1,7 @@
 """Plays two banks' payment hubs, and checks that each payment is reported exactly once."""
 
 import asyncio
+import os
 import re
 import time
 import uuid
@@ -15,8 +16,7 @@ from typing import NamedTuple
 
 import aiohttp
 
-from benches.http_load import HttpConnection
-from benches.iso import build_transfer_xml, is_settled, take_files
+from benches.http_connection import HttpConnection
 from localnet.errors import ScriptError
 from localnet.gateway import hand_in
 from tallystick.network.transport.https_client import pinned_tls_context
@@ -37,6 +37,14 @@ ANSWERS_MAX = 200
 OVERLOAD_CONNECTIONS = 800
 """More than a gateway serves for one client at a time, and fewer than it keeps open."""
 _UETR = re.compile(rb"UETR>([0-9a-f-]{36})<")
+_AGENTS_XML = "".join(
+    f"<{tag}><FinInstnId><BICFI>{bic}</BICFI></FinInstnId></{tag}>"
+    for tag, bic in (("InstgAgt", "BANKDEFF"), ("InstdAgt", "BANKFRPP"))
+)
+_PARTIES_XML = (
+    "<Dbtr><Nm>Company</Nm><PstlAdr><TwnNm>Bonn</TwnNm><Ctry>DE</Ctry></PstlAdr></Dbtr><DbtrAcct><Id><IBAN>DE89370400440532013000</IBAN></Id></DbtrAcct>"
+    "<DbtrAgt><FinInstnId><BICFI>BANKDEFF</BICFI></FinInstnId></DbtrAgt><CdtrAgt><FinInstnId><BICFI>BANKFRPP</BICFI></FinInstnId></CdtrAgt>"
+)
 
 
 class GatewayAddress(NamedTuple):
@@ -57,6 +65,33 @@ class GatewayAddress(NamedTuple):
 
 
 ConnectionPool = asyncio.LifoQueue[tuple[GatewayAddress, HttpConnection]]
+
+
+def build_transfer_xml(number: int, creditor: str = "") -> str:
+    """Return a pacs.008 with a new UETR, from bank-a to bank-b."""
+    return (
+        '<Document xmlns="urn:iso:std:iso:20022:tech:xsd:pacs.008.001.08"><FIToFICstmrCdtTrf><GrpHdr>'
+        f"<MsgId>M-{number}</MsgId><CreDtTm>2026-12-24T09:00:00Z</CreDtTm><NbOfTxs>1</NbOfTxs><SttlmInf><SttlmMtd>CLRG</SttlmMtd></SttlmInf>"
+        f"</GrpHdr><CdtTrfTxInf><PmtId><EndToEndId>E-{number}</EndToEndId><UETR>{uuid.uuid4()}</UETR></PmtId>"
+        '<IntrBkSttlmAmt Ccy="EUR">1.25</IntrBkSttlmAmt><IntrBkSttlmDt>2020-12-24</IntrBkSttlmDt><ChrgBr>SHAR</ChrgBr>'
+        f"{_AGENTS_XML}{_PARTIES_XML}<Cdtr><Nm>{creditor or f'Creditor {number}'}</Nm><PstlAdr><TwnNm>Paris</TwnNm><Ctry>FR</Ctry></PstlAdr></Cdtr>"
+        f"<CdtrAcct><Id><Othr><Id>{number}</Id></Othr></Id></CdtrAcct></CdtTrfTxInf></FIToFICstmrCdtTrf></Document>\n"
+    )
+
+
+def take_files(folder: Path) -> Iterator[bytes]:
+    for name in os.listdir(folder):  # noqa: PTH208  # `glob` costs several times as much
+        if name.endswith(".xml"):
+            file = folder / name
+            yield file.read_bytes()
+            file.unlink()
+
+
+def is_settled(response: bytes) -> bool:
+    """Return whether a status report is ACSC and not PDNG. Raise `ScriptError` for any other."""
+    if not re.search(rb"<TxSts>(ACSC|PDNG)<", response):
+        raise ScriptError(f"a clean payment did not settle: {response.decode()}")
+    return b"<TxSts>ACSC<" in response
 
 
 def open_session(gateway: GatewayAddress) -> aiohttp.ClientSession:

@@ -1,29 +1,37 @@
 """Sets up a network whose banks run their own books service, gateway and sanctions screening."""
 
+import asyncio
 import json
 import random
-import time
-from collections.abc import Iterator, Mapping
+import shutil
+import tomllib
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from itertools import accumulate
 from pathlib import Path
 from urllib.request import urlopen
 
 from benches.measurement import run_network
-from benches.runner import Result
-from benches.screening import generate_names
 from localnet import process_usage
+from localnet.bulk_client import load_root_signer
 from localnet.errors import ScriptError
-from localnet.gateway import BICS, LocalGateway
-from localnet.network import LocalNetwork, find_free_ports, run_tallystick, tallystick_command
-from localnet.waiting import TIMEOUT_S, wait_until
+from localnet.gateway import BICS, LocalGateway, open_root_wallet, set_up_gateways
+from localnet.network import LocalNetwork, find_free_ports, tallystick_command
+from localnet.settlement_account import require_settled
+from localnet.waiting import wait_until
+from tallystick.cli.controls.reports import STARTER_TEMPLATE
 from tallystick.common.clock import unix_ms
+from tallystick.deploy.bank.screening_rules import plan_screening_rules
 from tallystick.deploy.local_network.network_init import BANK_BOOKS, NetworkPlan, create_network
+from tallystick.deploy.sandbox.founding import create_keystore, format_toml
+from tallystick.network.proofs.governance_records import ATTESTER
+from tallystick.network.wire.ids import AccountId
 from tallystick.services.books.app.bootstrap import BooksPlan, create_books_folder
 from tallystick.services.fraud.screening.entries import ListEntry
 from tallystick.services.fraud.screening.name_index import NameIndex
 from tallystick.services.fraud.screening.similarity import DEFAULT_THRESHOLD
-from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.client import Wallet
 
 BANKS = ("bank-a", "bank-b")
 LIST_FILE = "sanctions.csv"
@@ -33,8 +41,8 @@ LIST_FILE = "sanctions.csv"
 def run_validators(
     folder: Path, members: int, confidential: bool, banks: int = 4
 ) -> Iterator[LocalNetwork]:
-    """Run a network at the latest protocol level. Each of `BANKS` gets settings for its own books:
-    feed books on a confidential network, and otherwise a shard.
+    """Run a network in which each of `BANKS` has settings for its own books: feed books on a
+    confidential network, and otherwise a shard.
     """
     base_port = find_free_ports(2 * members + 20)
     plan = NetworkPlan(folder, members, banks, base_port=base_port, confidential=confidential)
@@ -58,8 +66,23 @@ def run_validators(
             for bank in BANKS
         ]
     (folder / "network.json").write_text(json.dumps(document))
-    with run_network(network, latest_level=True):
+    with run_network(network):
         yield network
+
+
+def generate_names(count: int, rng: random.Random) -> Iterator[str]:
+    """Yield names of two to four words without end, from the vocabulary of a list of `count` names.
+    A few words are frequent, as in real lists.
+    """
+    words = [
+        "".join(
+            rng.choice("bdfghklmnprstvz") + rng.choice("aeiou") for _ in range(rng.randint(2, 4))
+        )
+        for _ in range(2 * count)
+    ]
+    weights = list(accumulate(1 / (rank + 20) for rank in range(len(words))))
+    while True:
+        yield " ".join(rng.choices(words, cum_weights=weights, k=rng.randint(2, 4)))
 
 
 def write_sanctions_list(folder: Path, listed: int) -> Iterator[str]:
@@ -79,63 +102,84 @@ def _exclude_hits(names: Iterator[str], entries: list[ListEntry]) -> Iterator[st
             yield name
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class BenchBank:
     """One bank's services. They stop with the network, under names such as `bank-a books`."""
 
     gateway: LocalGateway
-    fraud_port: int = 0
 
-    @classmethod
-    def create(
-        cls,
-        network: LocalNetwork,
-        name: str,
-        database: str = "",
-        is_instant: bool = False,
-        bics: Mapping[str, str] = BICS,
-    ) -> "BenchBank":
-        """Write the bank's settings, and start its books service."""
-        gateway = LocalGateway(network, name, books_template=network.folder / BANK_BOOKS / name)
-        gateway.bics = bics
-        gateway.create_config(database)
-        settings = 'payment_id = "uetr"\n' + ("instant = true\n" if is_instant else "")
-        gateway.config.write_text(settings + gateway.config.read_text())
-        bank = cls(gateway)
-        bank.launch("books", "books", gateway.books)
-        return bank
+    @property
+    def fraud_port(self) -> int:
+        return self.gateway.port + 1
 
     def launch(self, label: str, service: str, config: Path) -> None:
         command = tallystick_command(service, "run", "--config", str(config))
         log = self.gateway.folder / f"{label}.log"
         self.gateway.network.launch(f"{self.gateway.bank} {label}", command, log)
 
-    def run_command(self, *args: str) -> None:
-        """Run a command as the bank, once its books service has indexed what the command needs."""
-        deadline_s = time.monotonic() + TIMEOUT_S
-        while True:
-            try:
-                run_tallystick(self.gateway.network.folder, *args, "--as", self.gateway.bank)
-                return
-            except ScriptError:
-                if time.monotonic() > deadline_s:
-                    raise
-            time.sleep(2)  # leaves a core to the block follower
+    def start_books_and_screening(self) -> None:
+        """Start both services, with the network's list and the ledger rules of `bank setup`."""
+        folder, network = self.gateway.folder, self.gateway.network
+        shutil.copy(network.folder / LIST_FILE, folder / "sanctions.csv")
+        asyncio.run(self.gateway.import_list())
+        keystore = folder / "attester.keystore.json"
+        signer = create_keystore(keystore, (folder / "password").read_text())
+        attester = {
+            "account": asyncio.run(self._require_screening(signer.key)).hex(),
+            "keystore": keystore.name,
+            "password_file": "password",
+            "token": str(network.folder / "tokens" / f"{self.gateway.bank}.jwt"),
+        }
+        add_settings(folder / "fraud.toml", attester)
+        self.launch("books", "books", self.gateway.books)
+        self.launch("fraud", "fraud", folder / "fraud.toml")
 
-    def start_screening(self) -> None:
-        """Run `compliance init` with the list, and start the fraud service."""
-        config = self.gateway.folder / "fraud.toml"
-        self.fraud_port = find_free_ports(1, self.gateway.port + 1)
-        self.run_command(
-            *("compliance", "init", "--config", str(config), "--list", f"invented={LIST_FILE}"),
-            *("--books", str(self.gateway.books)),
-            *("--officer", f"officer={LocalSigner.generate().key.hex()}"),
-            *("--listen", f"127.0.0.1:{self.fraud_port}", "--no-model", "--yes"),
-        )
-        self.launch("fraud", "fraud", config)
+    async def _require_screening(self, key: bytes) -> AccountId:
+        """Make the bank's payments wait for a new attester with `key`, and return its account."""
+        network, name = self.gateway.network, self.gateway.bank
+        signer, token = load_root_signer(network, name), network.token(name)
+        async with await Wallet.connect(network.folder, signer, token=token) as root:
+            account = AccountId(require_settled(await root.open_account([key])).opened or b"")
+            require_settled(await root.assign_bank_role(ATTESTER, account))
+            rules = await plan_screening_rules(root, network.bank_ids[name], "hold")
+            require_settled(await root.apply_change("".join(rules.values())))
+        return account
+
+    def fetch_balance_minor(self) -> int:
+        with self.gateway.open_wallet() as wallet:
+            return int(wallet.balance(confirmed=True).minor.get("EUR", 0))
 
     def wait_for_fraud_service(self) -> None:
         wait_for_fraud_service(self.gateway.network, self.fraud_port)
+
+
+def create_banks(
+    network: LocalNetwork, databases: Mapping[str, str], bics: Mapping[str, str] = BICS
+) -> list[BenchBank]:
+    """Write the settings of banks that pay each other. `databases` has each one's URL, which is
+    empty for SQLite.
+    """
+    templates = network.folder / BANK_BOOKS
+    gateways = [
+        LocalGateway(network, name, database=url, books_template=templates / name, bics=bics)
+        for name, url in databases.items()
+    ]
+    set_up_gateways(*gateways)
+    for gateway in gateways:
+        add_settings(gateway.config, {"payment_id": "uetr"})
+    return list(map(BenchBank, gateways))
+
+
+def add_settings(config: Path, settings: Mapping[str, object]) -> None:
+    config.write_text(format_toml({**tomllib.loads(config.read_text()), **settings}))
+
+
+def fund_accounts(network: LocalNetwork, accounts: Iterable[AccountId]) -> None:
+    """Issue money to each account, and then apply the starter limits."""
+    with open_root_wallet(network, "central-bank") as governor:
+        is_funded = all(governor.issue(account, "1000000.00", "EUR") for account in accounts)
+        if not (is_funded and governor.apply_change(STARTER_TEMPLATE)):
+            raise ScriptError("the ledger rejected the funding or the starter limits")
 
 
 def wait_for_fraud_service(network: LocalNetwork, port: int) -> None:
@@ -168,8 +212,3 @@ def compute_cpu_ms(
         name: round(1_000 * (cpu_s - before_s[name]) / payments, 2)
         for name, cpu_s in read_cpu_s(pids).items()
     }
-
-
-def list_cpu_rows(run: Result) -> dict[str, str]:
-    """Return the label and the format pattern of each process's row in a table of runs."""
-    return {f"CPU ms: {name}": f"{{cpu_ms[{name}]:.2f}}" for name in run["cpu_ms"]}

@@ -1,7 +1,7 @@
 """Measure Tallystick's throughput, latency and CPU cost on this machine.
 
-Four nodes and the load generator share the CPUs, at the latest protocol level, with TLS, AML
-limits, receipts and fsync enabled. A full run reports bulk and single requests side by side.
+Four nodes and the load generator share the CPUs, with TLS, AML limits, receipts and fsync enabled.
+A full run reports bulk and single requests side by side.
 
 The most comparable figure is `cpu_ratio`: one node's CPU time per transaction, divided by the time
 of one signature check in the same nodes and run. Absolute rates vary with the machine. CPU time is
@@ -20,10 +20,8 @@ from rich.console import Group
 
 from benches.measurement import (
     IN_FLIGHT,
-    RATE_MAX,
     LoadProcess,
-    MetricsSnapshot,
-    ThroughputResult,
+    measure_full_load,
     measure_throughput,
     run_load,
     run_network,
@@ -39,12 +37,11 @@ from benches.runner import (
 from localnet.network import LocalNetwork
 from tallystick.server import bounds
 
-RATE_ONE_MAX = 16_000
-"""The payments to presign per second of load on a single node, which has the cores to itself."""
 LATENCY_RATE = 100
 FLOOD_CONNECTIONS = 64
 """Per bank. They are opened in advance, as for the peak with which the flood is compared."""
 FLOOD_FACTOR = 5
+FLOOD_WARM_UP_S = 2.0
 BANKS = 4
 SINGLE_CONNECTIONS = 800
 """Connections of the measurement with one payment per request."""
@@ -86,20 +83,16 @@ def measure_leader_failover(
 
 
 def measure_overload(
-    network: LocalNetwork, load: LoadProcess, peak_per_s: float, batch: int, seconds: float = 12.0
+    network: LocalNetwork, load: LoadProcess, peak_per_s: float, batch: int, seconds: float = 9.0
 ) -> dict[str, Any]:
     """Submit five times the peak throughput `peak_per_s`, and measure the throughput, the refusals
     and the recovery time.
     """
-    load.ask("stock", count=int(RATE_MAX * (seconds + 4)))
-    load.ask("connect", count=FLOOD_CONNECTIONS)
-    load.send("flood", seconds=seconds, rate=int(FLOOD_FACTOR * peak_per_s), batch=batch)
-    time.sleep(2.0)
-    first_reading = MetricsSnapshot.of(network)
-    time.sleep(seconds - 3.0)
-    last_reading = MetricsSnapshot.of(network)
-    load_stats = load.read_reply()
-    settled_per_s = ThroughputResult.from_snapshots(first_reading, last_reading).settled_per_s
+    options = {"rate": int(FLOOD_FACTOR * peak_per_s), "batch": batch}
+    measurement, load_stats = measure_full_load(
+        network, load, "flood", seconds, FLOOD_WARM_UP_S, FLOOD_CONNECTIONS, **options
+    )
+    settled_per_s = measurement.settled_per_s
     return {
         "offered_per_s": round(load_stats["offered_per_s"]),
         "refused_429": load_stats["refused"],
@@ -132,11 +125,11 @@ def throughput(
 def running_network(
     folder: Path, members: int, options: argparse.Namespace
 ) -> Iterator[tuple[LocalNetwork, LoadProcess]]:
-    """Run a network at the latest protocol level, and a load generator with funded accounts."""
-    network = LocalNetwork.init(folder, members=members, engine=options.engine)
+    """Run a network, and a load generator with funded accounts."""
+    network = LocalNetwork.init_at_genesis(folder, members=members, engine=options.engine)
     if options.plain:
         network.disable_encryption()
-    with run_network(network, latest_level=True), run_load(network) as load:
+    with run_network(network), run_load(network) as load:
         yield network, load
 
 
@@ -184,7 +177,7 @@ def measure_single_node(folder: Path, options: argparse.Namespace) -> dict[str, 
         seconds = min(10.0, options.seconds)
         in_flight = options.connections // BANKS
         measurement, _ = measure_throughput(
-            network, load, seconds, options.batch, RATE_ONE_MAX, in_flight=in_flight
+            network, load, seconds, options.batch, in_flight=in_flight
         )
         return {
             "settled_per_s": round(measurement.settled_per_s, 1),

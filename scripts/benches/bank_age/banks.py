@@ -6,8 +6,7 @@ history. Its settings contain absolute paths and ports, so every copy runs in th
 
 import json
 import signal
-import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -31,7 +30,6 @@ from tallystick.common.errors import OperationalError, require_present
 from tallystick.deploy.bank.layout import BankFolder
 from tallystick.deploy.bank.services import BOOKS, FRAUD, GATEWAY, BankService, list_services
 from tallystick.deploy.sandbox.founding import ASSETS
-from tallystick.deploy.settings_edits import apply_edits
 from tallystick.deploy.systemd.service_requirements import BOOKS_MEMORY_MB, FRAUD_MEMORY_MB
 from tallystick.network.wire.errors import Refused
 from tallystick.services.database.read_snapshot import Books
@@ -46,14 +44,6 @@ _WARNING_EXIT_CODES = {"bank-check": 3, "fraud-status": 1}
 """The backup is on the bank's own disk, and the invented payments drift."""
 
 
-class _FoundedBank(ProductionBank):
-    def render_settings(self, values: Mapping[str, object], lists: Mapping[str, Path]) -> str:
-        """Omit for an earlier release the control that it lacks."""
-        text = super().render_settings(values, lists)
-        is_current = self.party.python == sys.executable
-        return text if is_current else apply_edits(text, {"safe_refunds": None})
-
-
 def found_network(folder: Path, python: str) -> None:
     """Create a stopped network in which two funded banks have every control on."""
     consortium = Consortium(folder, python=python)
@@ -64,11 +54,13 @@ def found_network(folder: Path, python: str) -> None:
     consortium.root_keys = {name: safe.create_keys(1) for name, safe in safes.items()}
     charter = ["--name=bank-age", "--window=1", *(f"--asset={code}" for code in ASSETS)]
     limits = [{"code": code, "per_payment": "10000.00", "per_day": FUNDS} for code in ASSETS]
+    # The previous release, which `python` may run, leaves these controls off unless they are set.
+    settings = {"asset": limits, "safe_refunds": True, "four_eyes": True, "directory": True}
     try:
         consortium.found([CENTRAL_BANK], [CENTRAL_BANK], 1, charter, (AGED, PEER, FORMER_PEER))
-        banks = [_FoundedBank(consortium.parties[name], safe) for name, safe in safes.items()]
+        banks = [ProductionBank(consortium.parties[name], safe) for name, safe in safes.items()]
         with ThreadPoolExecutor() as pool:
-            list(pool.map(lambda bank: bank.set_up({"asset": limits}, {}), banks))
+            list(pool.map(lambda bank: bank.set_up(settings, {}), banks))
         former_peer = consortium.parties[FORMER_PEER].root_accounts[FORMER_PEER]
         for account in former_peer, *(f"../exchange/{name}.bank.json" for name in safes):
             consortium.govern("issue", account, FUNDS, "EUR")

@@ -39,7 +39,7 @@ from tallystick.services.personal_data.tables import LINKS
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.bulk_insert import Row, build_row, insert_rows
 
-_DOCUMENTS = StatusDocuments(RespondingBank(BICS[AGED], None, None, None), safe_refunds=True)
+_DOCUMENTS = StatusDocuments(RespondingBank(BICS[AGED], None, None, None))
 _ACKNOWLEDGEMENT = Codec(MessageAcknowledgement, 256)
 
 _Subjects = tuple[PersonId, ...]

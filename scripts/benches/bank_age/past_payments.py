@@ -48,7 +48,6 @@ from tallystick.services.iso.interbank.envelope import (
 )
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.payment.fingerprints import compute_fingerprints
-from tallystick.services.iso.store.compression_switch import can_compress
 from tallystick.services.iso.store.interbank_store import Side
 from tallystick.wallet.core.approvals import sign_transaction
 from tallystick.wallet.core.instruction_builder import build_instruction
@@ -134,7 +133,6 @@ class HistoryWriter:
     async def write(self, size: Size, numbers: range) -> None:
         """Add the payments with these numbers, half in each direction."""
         rng, other_bank = Random(numbers.start), self._other.bank_ids[FORMER_PEER]
-        self._books.keys.should_compress = await self._books.run_query(can_compress)
         for side in Side:
             is_outgoing = side is Side.SENT
             orders = [_choose_order(rng, size, is_outgoing) for _ in numbers[side::2]]

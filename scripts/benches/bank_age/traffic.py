@@ -21,8 +21,13 @@ from benches.bank_age.population import (
     build_person,
     render_payment,
 )
-from benches.iso import take_files
-from benches.payment_hubs import ANSWERS_MAX, GatewayAddress, build_acceptance, open_session
+from benches.payment_hubs import (
+    ANSWERS_MAX,
+    GatewayAddress,
+    build_acceptance,
+    open_session,
+    take_files,
+)
 from localnet.errors import ScriptError
 from localnet.gateway import BICS, hand_in
 from localnet.hub_messages import Order, format_acceptance_time

@@ -7,7 +7,7 @@ from contextlib import ExitStack, asynccontextmanager
 
 import aiohttp
 
-from benches.http_load import HttpConnection
+from benches.http_connection import HttpConnection
 from benches.payment_hubs import ANSWERS_MAX, ConnectionPool, GatewayAddress, build_acceptance
 from localnet.errors import ScriptError
 from tallystick.network.transport.https_client import pinned_tls_context

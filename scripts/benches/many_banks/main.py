@@ -60,14 +60,14 @@ async def run_parts(bank: RealBank, options: argparse.Namespace) -> Comparisons:
 def measure_bank(folder: Path, options: argparse.Namespace) -> list[Result]:
     """Run the parts, and check that the ledger has moved each payment exactly once."""
     with run_real_bank(folder, options) as bank:
-        opening_minor = bank.fetch_balance_minor()
+        opening_minor = bank.services.fetch_balance_minor()
         tune_garbage_collector()  # a collection of the list's index would stall the hub
         try:
             comparisons = uvloop.run(run_parts(bank, options))
         except (ExceptionGroup, TimeoutError) as error:
             raise ScriptError(f"a run failed: {error!r}") from None
         expected_minor = opening_minor + comparisons.traffic.credited_minor
-        if (balance_minor := bank.fetch_balance_minor()) != expected_minor:
+        if (balance_minor := bank.services.fetch_balance_minor()) != expected_minor:
             raise ScriptError(f"the bank has {balance_minor} cents instead of {expected_minor}")
         return comparisons.rows
 

@@ -11,13 +11,10 @@ from pathlib import Path
 from benches import screened_network
 from benches.bank_pair import run_databases
 from benches.payment_hubs import GatewayAddress
-from benches.screened_network import BenchBank
-from localnet.errors import ScriptError
-from localnet.gateway import BICS, get_root_account, open_root_wallet
+from localnet.gateway import BICS, get_root_account
 from localnet.network import LocalNetwork, find_free_ports, run_tallystick
 from localnet.process_usage import list_children, read_cpu_s
 from localnet.waiting import TIMEOUT_S, wait_until
-from tallystick.cli.controls.reports import STARTER_TEMPLATE
 from tallystick.deploy.local_network.network_init import bank_name
 from tallystick.deploy.sandbox.founding import format_toml
 
@@ -33,10 +30,11 @@ class RealBank:
         peers = map(bank_name, range(1, options.banks + 1))
         self.peer_bics = {name: f"PEERFR{number}" for number, name in enumerate(peers, 20)}
         self.names = screened_network.write_sanctions_list(network.folder, options.names)
-        self._fund_banks()
         bics = {NAME: BICS[NAME], **self.peer_bics}
-        self.services = BenchBank.create(network, NAME, database, bics=bics)
-        self.services.start_screening()
+        (self.services,) = screened_network.create_banks(network, {NAME: database}, bics)
+        peer_accounts = (get_root_account(network, name) for name in self.peer_bics)
+        screened_network.fund_accounts(network, [self.services.gateway.account, *peer_accounts])
+        self.services.start_books_and_screening()
         self.gateways: list[GatewayAddress] = []
         self.database_pids: Mapping[str, int] = {}
         self._is_instant = False
@@ -79,17 +77,6 @@ class RealBank:
     def fetch_height(self) -> int:
         return int(self.network.status(self.network.members[0])["height"])
 
-    def fetch_balance_minor(self) -> int:
-        with open_root_wallet(self.network, NAME) as wallet:
-            return int(wallet.balance(confirmed=True).minor["EUR"])
-
-    def _fund_banks(self) -> None:
-        with open_root_wallet(self.network, "central-bank") as governor:
-            accounts = (get_root_account(self.network, name) for name in (NAME, *self.peer_bics))
-            is_funded = all(governor.issue(account, "1000000.00", "EUR") for account in accounts)
-            if not (is_funded and governor.apply_change(STARTER_TEMPLATE)):
-                raise ScriptError("the ledger rejected the funding or the starter limits")
-
     def _start_gateway(self, number: int) -> GatewayAddress:
         template = self.services.gateway
         port = find_free_ports(1, self.services.fraud_port + 1)
@@ -106,7 +93,7 @@ class RealBank:
         self.services.launch(f"gateway {number}", "iso", config)
         process = self.network.running[f"{NAME} gateway {number}"]
         process.wait_ready(partial(replace(template, port=port).call, "GET", "/readyz"), TIMEOUT_S)
-        return GatewayAddress(folder, port, template.certificate, self.network.token(NAME))
+        return GatewayAddress(folder, port, template.certificate, template.hub_token)
 
 
 @contextmanager

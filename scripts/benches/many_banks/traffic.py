@@ -31,7 +31,7 @@ from benches.payment_hubs import (
 )
 from benches.runner import Result, log_progress
 from localnet.errors import ScriptError
-from localnet.gateway import BICS, get_root_account
+from localnet.gateway import BICS
 from localnet.network import find_free_ports, get_first_port
 from localnet.process_usage import list_children
 from localnet.waiting import TIMEOUT_S
@@ -92,7 +92,7 @@ class Traffic:
         self._stand_ins = stand_ins
         self._cgroup_root = cgroup_root
         self._bics = list(bank.peer_bics.values())
-        self._account = get_root_account(bank.network, NAME)
+        self._account = bank.services.gateway.account
         descriptor_file = load_config(bank.services.gateway.config).card
         self._descriptor = decode_descriptor(descriptor_file.read_bytes())
         self._messages = generate_new_payments(bank.names)

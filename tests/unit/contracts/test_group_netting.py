@@ -7,7 +7,6 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from benches.netting import generate_case, settle_case, solve_optimum
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.contracts.queues.cycles import CycleSearch, estimate_debtor_steps
 from tallystick.contracts.queues.groups import drop_unfundable_payments, split_into_groups
@@ -19,6 +18,7 @@ from tallystick.network.wire.transactions import Instruction, ReplaceKeys
 from tallystick.wallet.core.advice import get_advice
 from tests.unit.contracts.banks import BanksLedger, business_day
 from tests.unit.contracts.ledger import fake_public_key, rejection_reason
+from tests.unit.contracts.netting_cases import generate_case, settle_case, solve_optimum
 from tests.unit.contracts.netting_model import is_valid_selection
 
 DAY = replace(business_day(0), interbank_cutoff_ms=business_day(0).close_ms)
@@ -264,7 +264,7 @@ def test_offsetting_payments_wait_behind_urgent_payment() -> None:
 def test_netting_settles_close_to_optimal_amount(banks: int, count: int, share_min: float) -> None:
     case = generate_case(0, banks, count, 50)
     _, bound_minor = solve_optimum(case, nodes_max=1)
-    assert share_min * bound_minor <= settle_case(case)[0] <= bound_minor
+    assert share_min * bound_minor <= settle_case(case) <= bound_minor
 
 
 def close_day(banks: BanksLedger) -> dict[bytes, RejectReason | None]:

@@ -1,11 +1,9 @@
-"""Compare the value that netting settles with the optimum of an integer program.
+"""Random queues, the value that netting settles in them, and the optimum of an integer program.
 
 Each case runs through the ledger's own code at the newest protocol level. Its payments become due
 together, and blocks follow until no pass is due. The solver is HiGHS, through SciPy.
 """
 
-import statistics
-from collections.abc import Sequence
 from random import Random
 from typing import Final, NamedTuple
 
@@ -13,14 +11,10 @@ import numpy as np
 from msgspec.structs import replace
 from scipy.optimize import Bounds, LinearConstraint, milp
 
-from benches.runner import BenchParser
 from tallystick.services.liquidity.ledger import START_MS, SimulatedLedger
 from tallystick.services.liquidity.payment_day import DayPayment
 
 BLOCK_MS: Final = 1_000
-SIZES: Final = ((5, 40), (10, 100), (10, 300), (20, 1_000))
-"""The banks and the payments of each row."""
-LIQUIDITY_PERCENTS: Final = (10, 50)
 
 
 class NettingCase(NamedTuple):
@@ -65,8 +59,8 @@ def solve_optimum(case: NettingCase, nodes_max: int) -> tuple[int, int]:
     return round(-result.fun), round(-result.mip_dual_bound)
 
 
-def settle_case(case: NettingCase) -> tuple[int, int]:
-    """Return the value that the ledger settles, and the blocks until its last settlement."""
+def settle_case(case: NettingCase) -> int:
+    """Return the value that the ledger settles."""
     ledger = SimulatedLedger(case.opening_minor)
     instructions = [
         replace(
@@ -76,35 +70,7 @@ def settle_case(case: NettingCase) -> tuple[int, int]:
         for number, payment in enumerate(case.payments, start=len(case.opening_minor))
     ]
     ledger.execute(instructions, 0)
-    value_minor = last_block = block = 0
+    value_minor = block = 0
     while (result := ledger.execute([], (block := block + 1) * BLOCK_MS)[0]).passes:
         value_minor += sum(sum(ended_payment.moved) for ended_payment in result.resolved_payments)
-        last_block = block if result.resolved_payments else last_block
-    return value_minor, last_block
-
-
-def format_case_results(cases: Sequence[NettingCase], nodes_max: int) -> str:
-    """Return the table cells for cases of one size."""
-    shares, gaps, blocks = [], [], []
-    for case in cases:
-        best_minor, bound_minor = solve_optimum(case, nodes_max)
-        value_minor, last_block = settle_case(case)
-        shares.append(value_minor / bound_minor if bound_minor else 1.0)
-        gaps.append(1 - best_minor / bound_minor if bound_minor else 0.0)
-        blocks.append(last_block)
-    return f"{statistics.fmean(shares):8.1%}{min(shares):8.1%}{max(gaps):12.1%}{max(blocks):8}"
-
-
-def main(words: list[str]) -> int:
-    parser = BenchParser("netting", __doc__, has_json=False)
-    parser.add_number("--cases", 10, "number of cases per row", 1)
-    parser.add_number("--nodes", 200, "the solver's limit on search nodes", 1)
-    options = parser.parse_args(words)
-    print("Settled value as a share of the solver's upper bound.")
-    print(f"banks  payments  liquidity{'mean':>8}{'lowest':>8}{'solver gap':>12}{'blocks':>8}")
-    for banks, payments in SIZES:
-        for percent in LIQUIDITY_PERCENTS:
-            cases = [generate_case(seed, banks, payments, percent) for seed in range(options.cases)]
-            cells = format_case_results(cases, options.nodes)
-            print(f"{banks:5}{payments:10}{percent:10}%{cells}", flush=True)
-    return 0
+    return value_minor

@@ -1,16 +1,11 @@
-"""Measure what the five starter monitoring rules flag in the reference month, if every bank uses
-them unchanged. A case is detected if any of its payments is flagged.
+"""The starter monitoring rules stay within their alert budget on the reference month. A case is
+detected if any of its payments is flagged.
 """
 
-import argparse
 from collections import defaultdict
-
-from rich.console import Console
-from rich.table import Table
 
 from tallystick.services.fraud.history.cells import parse_account
 from tallystick.services.fraud.monitoring.backtest import Backtest, Finding
-from tallystick.services.fraud.monitoring.backtest_report import format_text_report
 from tallystick.services.fraud.monitoring.quantities import Asset
 from tallystick.services.fraud.monitoring.rule_file import parse_rules
 from tallystick.services.fraud.monitoring.starter_rules import render_starter_rules
@@ -20,7 +15,7 @@ from tallystick.services.fraud.payment_record import (
     ObservedPayment,
     PaymentResult,
 )
-from tallystick.services.fraud.reference_month import DEFAULT_SEED, Month, generate_month
+from tallystick.services.fraud.reference_month import Month, generate_month
 
 _BANK = 0
 """Rules see only the bank's own customer, so one bank with all accounts gives the same matches."""
@@ -61,27 +56,20 @@ def backtest_starter_rules(month: Month) -> tuple[Backtest, dict[str, set[str]]]
     return backtest, detected
 
 
-def main(words: list[str]) -> int:
-    parser = argparse.ArgumentParser(prog="bench monitoring", description=__doc__)
-    parser.add_argument("--seed", type=int, default=DEFAULT_SEED)
-    month = generate_month(seed=parser.parse_args(words).seed)
+def test_starter_rules_detect_patterns_within_alert_budget():
+    month = generate_month()
     backtest, detected = backtest_starter_rules(month)
-    backtest.examples.clear()
-    print(*format_text_report(backtest), sep="\n")
-    table = Table("pattern", "cases", "any rule", *backtest.rules, title="Detected cases", box=None)
-    for pattern in sorted(backtest.patterns):
-        cases = {
-            payment.case
+    assert backtest.total.payments == len(month.test)
+    assert backtest.flagged.payments * 100 <= backtest.total.payments
+    for rule, pattern in (
+        ("large-payment-to-new-payee", "impersonation"),
+        ("fan-in", "mule"),
+        ("pass-through", "mule"),
+        ("structuring", "structuring"),
+        ("dormant-account", "dormant_takeover"),
+    ):
+        assert any(
+            payment.case in detected[rule]
             for payment in month.test
             if payment.is_fraud and payment.pattern == pattern
-        }
-        detected_by_rule = [cases & detected[name] for name in backtest.rules]
-        table.add_row(
-            pattern,
-            *(
-                str(len(case_ids))
-                for case_ids in (cases, set().union(*detected_by_rule), *detected_by_rule)
-            ),
-        )
-    Console(width=130).print(table)
-    return 0
+        ), rule
