@@ -8,7 +8,7 @@ from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.services.database.queries.active_limits import get_protocol_level
 from tallystick.services.database.read_snapshot import Books
-from tallystick.services.iso.identity import LOOKUP_S, is_invalid_token
+from tallystick.services.iso.identity import is_invalid_token
 from tallystick.services.runtime.level_wait import LevelWait
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.required_level import REQUIRED_LEVEL
@@ -28,11 +28,7 @@ async def _read_level(books: Books, wallet: Wallet) -> int:
     with suppress(OperationalError, Refused):  # the books service may never have run
         if (level := await books.run_query(get_protocol_level)) >= REQUIRED_LEVEL:
             return level
-    levels: list[int] = []
-    with suppress(TimeoutError):
-        async with asyncio.timeout(LOOKUP_S):
-            levels = await _fetch_levels(wallet)
-    if not levels:
+    if not (levels := await _fetch_levels(wallet)):
         raise OperationalError("the network's protocol level is not known: no node responds")
     return min(levels)
 

@@ -152,8 +152,8 @@ class Exploration:
                     self._echo_complaint(node)
 
     def _echo_complaint(self, node: NodeId) -> None:
-        """Let a validator that has complained leave its view alone, as it can after a restart. Safety
-        must not depend on who has really complained.
+        """Let a validator that has complained leave its view alone, as it can after a restart.
+        Safety must not depend on who has really complained.
         """
         view = self.cluster.members[node].engine._state.complaints.get(node)
         if view is not None:

@@ -1,4 +1,4 @@
-"""Adds screening, officers and `safe_refunds` to `gateway_spec`.
+"""Adds screening, officers and the refund rule to `gateway_spec`.
 
 One creditor is listed. The ledger stops its payments until the hit is cleared, and screening stores
 its result at any time, however late. Officers decide every open hit, and may later `release` a

@@ -47,7 +47,6 @@ def test_every_debit_ends_as_a_payment_a_permitted_refund_or_a_block(pair, kind,
 @pytest.mark.parametrize(
     ("distortion", "case"),
     [
-        # Without `safe_refunds`, the gateway has the first three of these bugs.
         ({"has_confirmed_hit": False}, ("listed", "ordinary", "hold")),
         ({"has_open_hit": False}, ("listed", "instant", "")),
         ({"is_screened": True}, ("listed", "instant", "")),

@@ -274,7 +274,7 @@ class Intake:
             ]
             numbers, repeated = [row.number for row, _ in new], _list_duplicate_numbers(own)
             result = IntakeResult(len(new), numbers, repeated, None, new if is_own_store else [])
-            result.copies = [rows[key].number for key in self._list_copied_keys(own)]
+            result.copies = [rows[key].number for key in _list_copied_keys(own)]
             results.append(result)
         return results
 
@@ -376,7 +376,7 @@ class Intake:
             )
             repeated = _list_duplicate_numbers(resolved)
             result.repeated += repeated[: REPEATED_MAX - len(result.repeated)]
-            if keys := self._list_copied_keys(resolved)[: REPEATED_MAX - len(result.copies)]:
+            if keys := _list_copied_keys(resolved)[: REPEATED_MAX - len(result.copies)]:
                 numbers = await self._find_numbers(keys)
                 result.copies += [numbers[key] for key in keys if key in numbers]
             result.has_status_requests |= any(map(is_status_request, batch))
@@ -430,10 +430,10 @@ class Intake:
                 if not (attempts_left := attempts_left - 1):
                     raise
 
-    def _list_copied_keys(self, rows: Iterable[Resolved]) -> list[bytes]:
-        """Return the key of each message that repeats a new one in the same file."""
-        copies = (row.key for row in rows if isinstance(row, Copy))
-        return list(copies) if self.validator.isolates_errors else []
+
+def _list_copied_keys(rows: Iterable[Resolved]) -> list[bytes]:
+    """Return the key of each message that repeats a new one in the same file."""
+    return [row.key for row in rows if isinstance(row, Copy)]
 
 
 def _group_independent_files(

@@ -55,12 +55,16 @@ class FakePaymentProcessor:
             SETTLED
         )
 
-    async def screen_rejected(self, payments, verdicts):
-        return verdicts
-
     async def pay(self, payments: Sequence[PaymentWithRow]) -> AsyncIterator[StatusesByMessage]:
         self.paid += [row.key for row, _ in payments if row.key not in self.paid]
         yield {row.number: self.verdict(row, message) for row, message in payments}
+
+
+class NoHits:
+    """A fake for `RefundGate`, for a bank whose screening finds nothing."""
+
+    async def screen_rejected(self, payments, verdicts):
+        return verdicts
 
 
 class UnusedIds:
@@ -126,6 +130,7 @@ class GatewayHarness:
             self.vault,
             self.payments,
             attempts,
+            NoHits(),
             self.answers,
             self,
             clock,

@@ -45,7 +45,7 @@ async def instances(tmp_path, server, monkeypatch):
     for instance in pair:
         instance.keys_folder, instance.shared_account = tmp_path, IDENTITY.account
         await instance.start()
-        await instance.database.write(store_ownership.acquire, IDENTITY, (), b"", 0)
+        await instance.database.write(store_ownership.acquire, IDENTITY, ())
     yield pair
     for instance in pair:
         instance.vault.close()
@@ -231,7 +231,7 @@ async def test_racing_instances_share_a_customers_daily_limit(server, tmp_path):
 
 async def test_instance_of_a_former_account_claims_nothing(instances):
     first, second = instances
-    await second.database.write(store_ownership.acquire, Identity(1, b"b" * 20), (), b"", 0)
+    await second.database.write(store_ownership.acquire, Identity(1, b"b" * 20), ())
     await first.take(PAYMENTS[0])
     first.worker.accept(await first.intake.ingest_request(PAYMENTS[1].encode()))
     assert first.worker._ordinary.queue == {}

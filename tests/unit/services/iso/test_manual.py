@@ -14,10 +14,8 @@ from tallystick.server.config import ConfigError
 from tallystick.services.iso.config import IsoConfig, load_config
 
 DOCS = Path(__file__).parents[4] / "docs"
-COMPATIBILITY = (DOCS / "reference/compatibility.md").read_text()
-SETUP = COMPATIBILITY.partition("### Run a gateway without bank.toml")[2].partition("\n##")[0]
 GUIDES = ("guides/iso20022-gateway.md", "operations/gateway-recovery.md")
-PAGE = SETUP + "".join((DOCS / guide).read_text() for guide in GUIDES)
+PAGE = "".join((DOCS / guide).read_text() for guide in GUIDES)
 REFERENCE = (DOCS / "reference/iso20022.md").read_text()
 
 
@@ -28,10 +26,8 @@ def find_code_block(kind: str) -> str:
 def test_example_config_loads(tmp_path):
     (tmp_path / "iso.toml").write_text(find_code_block("toml"))
     config = load_config(tmp_path / "iso.toml")
-    assert (config.bic, config.hand_over) == ("BANKDEFF", False)
+    assert config.bic == "BANKDEFF"
     assert config.folder == tmp_path / "messages"
-    (tmp_path / "iso.toml").write_text(find_code_block("toml").replace("hand_over = false", ""))
-    assert load_config(tmp_path / "iso.toml").hand_over
 
 
 def test_grouping_days_are_dates_in_order(tmp_path):

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from types import SimpleNamespace
 
 import pytest
 from aiohttp.test_utils import make_mocked_request
@@ -32,6 +33,7 @@ async def read_causes(gateway, query=""):
         gateway.database,
         *(gateway.intake, gateway.inbox, gateway.answers, gateway.worker, gateway.metrics),
         *(gateway.registry, gateway.outbox, gateway.vault),
+        level=SimpleNamespace(problem=None),
         answer_s=1,
     )
     response = await api._get_readyz(make_mocked_request("GET", f"/readyz{query}", app=app))

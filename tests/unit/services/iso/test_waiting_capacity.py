@@ -3,7 +3,6 @@
 import asyncio
 from collections import Counter
 from dataclasses import replace
-from itertools import count
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -70,7 +69,7 @@ async def test_instances_share_the_places_of_held_payments_and_those_in_flight(
         await bank.catch_up()
 
     monkeypatch.setattr(free_capacity, "RESERVE", bounds.WAITING_MAX - 5)
-    monkeypatch.setattr(free_capacity, "get_pooled_holds_max", lambda _: bounds.WAITING_MAX)
+    monkeypatch.setattr(bounds, "POOLED_WAITING_MAX", bounds.WAITING_MAX)
     monkeypatch.setattr(waiting_capacity, "POLL_S", 0)
     monkeypatch.setattr(waiting_capacity, "SHORTAGE_S", 3_600)
     async with open_hub_bank(database, tmp_path) as bank:
@@ -153,20 +152,16 @@ async def add_payments(bank, number):
     return [replace(route(order, rows[order.id]), route=Mock()) for order in orders]
 
 
-async def test_count_includes_what_an_earlier_release_signs_until_it_stops(bank, monkeypatch):
-    is_connected = Mock(side_effect=[False, True, False])
-    monkeypatch.setattr(waiting_capacity, "is_earlier_release_connected", is_connected)
-    clock = Mock(side_effect=count(step=waiting_capacity.RECOUNT_MS + 1))
-    capacity = WaitingCapacity(bank.books, ALDER, bank.settlement.account, clock)
-    own, *unlisted = await add_payments(bank, 4)
-    allowances = []
-    for payment in unlisted:
-        await bank.database.write(message_store.store_signed, {payment.row.number: b"signed"})
-        await bank.database.write(capacity.take_places, [own])
-        query = select(ALLOWANCES.c.payments)
-        allowances.append(await bank.database.read(Connection.scalar, query))
-    assert [allowances[0] - allowance for allowance in allowances] == [0, 1, 2]
-    assert await bank.database.read(Connection.scalar, select(ALLOWANCES.c.in_flight))
+async def test_count_rebuilds_a_stored_row_that_lists_no_payments(bank):
+    capacity = WaitingCapacity(bank.books, ALDER, bank.settlement.account, lambda: 0)
+    own, unlisted = await add_payments(bank, 2)
+    await bank.database.write(message_store.store_signed, {unlisted.row.number: b"signed"})
+    row = insert(ALLOWANCES).values(account=bank.settlement.account, payments=0, counted_ms=0)
+    await bank.database.write(lambda connection: connection.execute(row).rowcount)
+    await bank.database.write(capacity.take_places, [own])
+    listed = await bank.database.read(Connection.scalar, select(ALLOWANCES.c.in_flight))
+    in_flight = list_row_numbers([bank.numbers[2], own.row.number, unlisted.row.number])
+    assert sorted(map(int, listed.split())) == sorted(in_flight)
 
 
 async def test_places_are_taken_last_and_only_placed_payments_are_signed(bank, monkeypatch):

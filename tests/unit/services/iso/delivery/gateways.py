@@ -18,7 +18,7 @@ from typing import Any
 from aiohttp import web
 from msgspec import structs
 from prometheus_client import CollectorRegistry
-from sqlalchemy import select
+from sqlalchemy import select, update
 
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
@@ -30,6 +30,7 @@ from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.database.blocks.block_ranges import store_ranges
 from tallystick.services.database.tables.interbank import PASSED
+from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.inbound_delivery import (
     InboundDelivery,
@@ -54,6 +55,7 @@ from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.screening.delivery_gate import DeliveryGate
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Row, upsert_rows
+from tallystick.services.iso.store.own_accounts import OwnAccounts
 from tallystick.services.personal_data.identifiers import iban_identifier
 from tallystick.services.personal_data.payee_entry import bic_identifier
 from tallystick.services.personal_data.tables import pair_with_key_database
@@ -105,7 +107,9 @@ class GatewayHarness:
         """The URL of the books database. If empty, an SQLite file is used."""
         self.is_shard = False
         """Whether its books database has only this bank."""
-        self.holds_back_hits = self.is_instant = False
+        self.has_hits = False
+        """Whether screening finds a hit in each new message."""
+        self.is_instant = False
         self.uses_folders = True
         self._indexed_height = 0
         folder.mkdir(parents=True)
@@ -139,7 +143,8 @@ class GatewayHarness:
         clock = lambda: ledger.now_ms  # noqa: E731
         self.descriptors = DescriptorStore(self.database, digester, FakeRootKeys(ledger), clock)
         self.sender = StoringSender(local_gateway, self.descriptors, self.database, self.vault)
-        gate = DeliveryGate(self.vault, self.bank, self.holds_back_hits)
+        gate = DeliveryGate(self.vault, self.bank)
+        self.own_accounts = OwnAccounts(self.bank, frozenset())
         self.outbox = Outbox(self.database, clock, self.folder if self.uses_folders else None)
         metrics = GatewayMetrics(CollectorRegistry(), self.database, clock)
         parts = self.database, self.vault, self.bank, self.outbox, gate, metrics, clock
@@ -166,11 +171,20 @@ class GatewayHarness:
             writer,
             self.disputed.append,
             gate,
+            self.own_accounts,
             clock,
         )
 
     async def _handle(self, request: web.Request) -> web.Response:
-        return await self.receiver.handle(request)
+        response = await self.receiver.handle(request)
+        await self.screen()
+        return response
+
+    async def screen(self) -> None:
+        """Give every open screening request its result, in place of the fraud service."""
+        results = update(REQUESTS).where(REQUESTS.c.is_screened.is_not(True))
+        results = results.values(is_screened=True, is_clear=not self.has_hits)
+        await self.database.write(lambda connection: connection.execute(results).rowcount)
 
     def _look_up_accounts(self, snapshot: Any, marks: Any) -> Any:
         accounts_by_mark = {
@@ -211,6 +225,7 @@ class GatewayHarness:
     async def index_and_deliver(self) -> int:
         """Index the test ledger's new blocks and deliver the messages that have arrived."""
         await self.index()
+        await self.screen()
         await self.outbox.flush()
         return await self.delivery.deliver_settled()
 

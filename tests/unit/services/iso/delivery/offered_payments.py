@@ -104,7 +104,7 @@ async def request_status(bank, text, outgoing=None):
     """Return a bank's answer to a pacs.028, given what it finds among its outgoing payments."""
     finder = AsyncMock(**{"find.return_value": outgoing, "reads.searches.get.return_value": None})
     received = ReceivedStatuses(bank.vault, bank.bank, bank.statuses._writer.agent)
-    statuses = RequestedStatuses(bank.books, finder, received, bank.statuses)
+    statuses = RequestedStatuses(bank.books, finder, received, bank.statuses, refunds=finder)
     (status,) = (await statuses.find(parse_single_message(text).content.payments)).values()
     return status.verdict
 

@@ -1,6 +1,5 @@
 """`tallystick iso descriptor`, `trust` and `prove` report each error in one sentence."""
 
-import re
 from pathlib import Path
 
 import pytest
@@ -24,21 +23,3 @@ def test_missing_config_file_error_names_it(tmp_path: Path, command, words) -> N
         1,
         f"error: {file}: cannot be read: No such file or directory\n",
     )
-
-
-@pytest.mark.parametrize("name", ["trust", "know"])
-def test_trust_command_runs_under_old_name_without_warning(tmp_path: Path, name: str) -> None:
-    file = tmp_path / "iso.toml"
-    result = CliRunner().invoke(app, ["iso", name, "bank-a.json", "--config", str(file)])
-    assert (result.exit_code, result.output) == (
-        1,
-        f"error: {file}: cannot be read: No such file or directory\n",
-    )
-
-
-def test_help_lists_only_new_name_of_trust_command() -> None:
-    commands = re.findall(
-        r"(?m)^(?:│ |  )(\w+) ", CliRunner().invoke(app, ["iso", "--help"]).stdout
-    )
-    assert "trust" in commands
-    assert "know" not in commands

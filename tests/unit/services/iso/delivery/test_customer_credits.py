@@ -10,7 +10,6 @@ from tallystick.services.iso.delivery import account_check
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.screening.returned_parties import read_originals
-from tallystick.services.iso.store.own_accounts import OwnAccounts
 from tests.books.ledgers import ALDER, BIRCH, CEDAR
 from tests.unit.network.iso20022.samples import IBAN, UETR, parse_single_message, sample_document
 from tests.unit.services.iso.delivery.gateways import (
@@ -34,7 +33,6 @@ async def test_credit_to_a_customer_has_its_own_kind_and_no_return(
     async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
         birch.uses_folders, birch.directory[IBAN] = uses_folders, customer.account
         birch.start()
-        birch.delivery.own_accounts = OwnAccounts(BIRCH, frozenset())
         for (payee, iban), uetr, id_ in zip(payees, UETRS, IDS, strict=True):
             message = sample_message(**{UETR: uetr, CREDITOR_IBAN: iban})
             payment = make_outbound_payment(fake_ledger, payer, payee, payment=id_, message=message)
@@ -50,7 +48,7 @@ async def test_credit_to_a_customer_has_its_own_kind_and_no_return(
         returns = [sample_message("pacs.004.001.09", **{UETR: uetr}) for uetr in UETRS]
         for router.own_accounts, reasons in (
             (None, [None, None]),
-            (birch.delivery.own_accounts, ["AG01", None]),
+            (birch.own_accounts, ["AG01", None]),
         ):
             routes = await router.resolve_routes(returns)
             assert [route.obstacle and route.obstacle.reason for route in routes] == reasons

@@ -12,7 +12,7 @@ FIELDS = CopyFields("M-1", "2026-12-24T09:00:00Z", "2026-12-24").describe()
 @pytest.mark.parametrize(
     ("text", "may_be_paid"),
     [
-        (CONFLICT, True),  # from release 0.5.0
+        (CONFLICT, True),  # it does not say that the message is unpaid
         (f"{CONFLICT}; it has not been paid", False),
         (f"{CONFLICT}; {FIELDS}", False),
         (PAID, True),

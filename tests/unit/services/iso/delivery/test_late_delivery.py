@@ -16,7 +16,6 @@ HOUR_MS = 3_600_000
 
 
 async def test_queued_payment_is_delivered_after_announced_deadline(fake_ledger, tmp_path):
-    fake_ledger.upgrade_to()
     payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
     fake_ledger.seal(
         fake_ledger.make_transfer(
@@ -125,7 +124,9 @@ async def test_empty_blocks_and_lease_renewals_wake_no_loop(fake_ledger, tmp_pat
             fake_ledger.seal()
             await birch.index()
 
-        watch = PendingWatch(birch.books, bytes(20), lambda: None, lambda: fake_ledger.now_ms)
+        watch = PendingWatch(
+            birch.books, BIRCH, bytes(20), lambda: None, lambda: fake_ledger.now_ms
+        )
         loops = birch.delivery.run(), birch.lost_messages.run(), watch.run()
         await check_loops_are_idle(birch.database, loops, 3, index_empty_block, monkeypatch)
 

@@ -6,7 +6,6 @@ from sqlalchemy import select
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.compliance.cases import credit_legs
-from tallystick.services.compliance.screening import hits
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.iso.delivery import lost_messages
 from tests.books.ledgers import ALDER, BIRCH
@@ -115,7 +114,6 @@ async def test_message_is_requested_for_as_long_as_its_case_is_open(fake_ledger,
         await announce_and_settle(fake_ledger, alder)
         await lose_messages(birch)
         await birch.index()
-        await birch.database.write(hits.update_settings, BIRCH, holds_back_hits=True)
         receiver, alder.receiver = alder.receiver, None
         for _ in range(2):
             await birch.lost_messages.recover()

@@ -45,8 +45,7 @@ from tests.unit.services.iso.instant_samples import build_answer, build_investig
 banks, store = offered_payments.banks, offered_payments.store
 
 
-async def test_deadline_is_inclusive_and_only_blocks_decide(banks, fake_ledger):
-    fake_ledger.upgrade_to()
+async def test_deadline_is_inclusive_and_only_blocks_decide(banks):
     payment = await accept(banks)
     payment.seal(-1)
     payment.ledger.now_ms += 7_200_000  # an outage, with the payment in a prepared block
@@ -319,8 +318,7 @@ async def test_late_ordinary_payment_is_delivered_unless_it_may_have_been_offere
 @pytest.mark.parametrize("is_cleared", [True, False])
 async def test_recall_of_withheld_payment_is_acknowledged_and_never_overtakes_it(banks, is_cleared):
     alder, birch = banks
-    birch.holds_back_hits = True
-    birch.start()
+    birch.has_hits = True
     payment = await accept(banks)
     payment.pay()
     payment.seal(1)

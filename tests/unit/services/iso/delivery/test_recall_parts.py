@@ -3,7 +3,7 @@
 import re
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 from uuid import uuid4
 
 import pytest
@@ -13,7 +13,6 @@ from tallystick.network.proofs.payment_refs import encode_refund_reference
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.iso.delivery.inbound_delivery import RECALL_RETRY_MS
 from tallystick.services.iso.delivery.sender import OutboundNotice
-from tallystick.services.iso.inquiries import responder
 from tallystick.services.iso.inquiries.payment_finder import FoundPayment
 from tallystick.services.iso.inquiries.responder import InquiryHandler
 from tallystick.services.iso.messages.data_subjects import referenced_uetrs
@@ -137,14 +136,13 @@ async def test_recall_of_two_payments_omits_the_withheld_one(fake_ledger, tmp_pa
     async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
         for uetr in uetrs:
             ids.append(await pay(fake_ledger, alder, birch, uetr))
-            birch.holds_back_hits = True
-            birch.start()
+            birch.has_hits = True
         row, handler = await store_recall(fake_ledger, alder, recall, ids)
         replies = (await handler.answer([(row, recall)] * 2)).interim
         assert [b"RJCR" in reply.content for reply in replies] == [False] * 4
         assert await list_recalled(fake_ledger, birch) == [UETR]
 
-        # An earlier release sends the whole message.
+        # A bank sends the whole message if its store has it in that form.
         assert await alder.sender.tell(BIRCH, [OutboundNotice(b"\7" * 32, ids[0], recall)]) == [
             None
         ]
@@ -157,24 +155,17 @@ async def test_recall_of_two_payments_omits_the_withheld_one(fake_ledger, tmp_pa
         assert await list_recalled(fake_ledger, birch) == sorted([UETR, *uetrs])
 
 
-@pytest.mark.parametrize(
-    ("steps", "count"),
-    [("previous upgraded", 1), ("mixed previous upgraded", 1), ("upgraded mixed", 2)],
-)
-async def test_recall_keeps_its_ids_during_an_upgrade(
-    fake_ledger, tmp_path, monkeypatch, steps, count
+@pytest.mark.parametrize(("was_sent_whole", "count"), [(True, 1), (False, 2)])
+async def test_recall_keeps_the_ids_under_which_it_was_first_sent(
+    fake_ledger, tmp_path, was_sent_whole, count
 ):
     recall = make_recall(uetrs := [UETR, str(uuid4())])
     async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
         ids = [await pay(fake_ledger, alder, birch, uetr) for uetr in uetrs]
         row, handler = await store_recall(fake_ledger, alder, recall, ids)
-        for step in steps.split():
-            is_connected = Mock(return_value=step == "mixed")
-            monkeypatch.setattr(responder, "is_earlier_release_connected", is_connected)
-            if step == "previous":
-                for id_ in ids:
-                    await alder.sender.tell(BIRCH, [OutboundNotice(row.key, id_, recall)])
-            else:
-                replies = (await handler.answer([(row, recall)])).interim
+        for id_ in ids if was_sent_whole else ():  # as release 0.4.0 has stored it
+            await alder.sender.tell(BIRCH, [OutboundNotice(row.key, id_, recall)])
+        for _ in range(2):
+            replies = (await handler.answer([(row, recall)])).interim
         assert await list_recalled(fake_ledger, birch) == sorted(uetrs[:count])
         assert [b"RJCR" in reply.content for reply in replies] == [False, count == 1]

@@ -48,8 +48,7 @@ async def test_received_payment_is_found_by_each_id_unless_it_is_withheld(banks,
         verdict = await request_status(birch, text.replace(UETR, payment.uetr))
         assert (verdict.status, verdict.entry) == ("ACSC", f"{len(payment.ledger.blocks)}-0")
     assert await request_status(birch, by_transaction_id.replace("E-1", "E-2")) == UNKNOWN
-    birch.holds_back_hits = True
-    birch.start()
+    birch.has_hits = True
     withheld = await receive_payment(banks, "T-2")
     for text in REQUEST.replace(UETR, withheld.uetr), to_sepa(REQUEST, "T-2"):
         assert await request_status(birch, text) == UNKNOWN

@@ -10,7 +10,7 @@ import pytest
 from sqlalchemy import update
 
 from tallystick.network.iso20022.header_writer import RespondingBank
-from tallystick.services.compliance.screening import hits, lists
+from tallystick.services.compliance.screening import lists
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.database.time_zones import UTC
 from tallystick.services.iso.delivery.inbound_delivery import InboundDelivery
@@ -26,7 +26,6 @@ from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.message_lookup import StoredMessages
 from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.services.iso.reports.outbox import NotificationOutbox
-from tallystick.services.iso.screening import delivery_gate
 from tallystick.services.personal_data import vault
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER, BIRCH
@@ -36,25 +35,20 @@ from tests.work_counts import count_work
 WRITER = RespondingBank("BANKFRPPXXX", None, None, None)
 KINDS = "reads", "durable commits", "commits", "statements", "key reads", "fsyncs", "thread jobs"
 BUDGETS = {
-    ("folder", True): {
+    "folder": {
         "receive": (2, 1, 0, 17, 3, 0, 5),
         "deliver": (1, 1, 1, 16, 0, 3, 5),
         "notify": (1, 1, 1, 18, 0, 3, 5),
     },
-    ("folder", False): {
-        "receive": (2, 1, 0, 14, 2, 0, 5),
-        "deliver": (1, 1, 1, 16, 1, 3, 5),
-        "notify": (1, 1, 1, 18, 0, 3, 5),
-    },
-    ("https", True): {
+    "https": {
         "receive": (2, 1, 0, 17, 3, 0, 5),
         "deliver": (1, 1, 0, 12, 0, 0, 2),
         "notify": (1, 1, 0, 16, 0, 0, 2),
         "fetch": (3, 1, 1, 29, 0, 0, 5),
     },
 }
-"""The `KINDS` of each stage, by channel and `hold_back_hits`. Each file adds one fsync."""
-RECORDS = {("folder", True): (3, 2), ("folder", False): (3, 2), ("https", True): (3, 3)}
+"""The `KINDS` of each stage, by channel. Each file adds one fsync."""
+RECORDS = {"folder": (3, 2), "https": (3, 3)}
 """The encryptions and decryptions of each payment."""
 
 
@@ -64,11 +58,18 @@ class PayeeStages:
     def __init__(self, alder, birch, channel):
         self.alder, self.birch, self.ledger = alder, birch, birch.fake_ledger
         self.payer, self.payee = map(self.ledger.get_root_holder, (ALDER, BIRCH))
-        birch.receiver._store.directory = partial(find_known_accounts, birch.vault, BIRCH, False)
+        birch.receiver._store.directory = partial(find_known_accounts, birch.vault, BIRCH)
         folder, clock = birch.folder if channel == "folder" else None, lambda: self.ledger.now_ms
         self.outbox = Outbox(birch.database, clock, folder)
         self.delivery = InboundDelivery(
-            birch.books, birch.vault, self.outbox, WRITER, pytest.fail, birch.offers.gate, clock
+            birch.books,
+            birch.vault,
+            self.outbox,
+            WRITER,
+            pytest.fail,
+            birch.offers.gate,
+            birch.own_accounts,
+            clock,
         )
         stored = StoredMessages(birch.vault, BIRCH, self.payee.account)
         reporter = Reporter(birch.books, BIRCH, WRITER, UTC, stored)
@@ -109,25 +110,21 @@ class PayeeStages:
 
 
 @pytest.mark.parametrize("engine", DATABASES)
-@pytest.mark.parametrize(("channel", "holds_back_hits"), BUDGETS)
+@pytest.mark.parametrize("channel", BUDGETS)
 async def test_work_per_batch_is_fixed(
-    fake_ledger, tmp_path, monkeypatch, request, engine, channel, holds_back_hits
+    fake_ledger, tmp_path, monkeypatch, request, engine, channel
 ):
     monkeypatch.setattr(vault, "KEY_CACHE_S", 3_600)
     monkeypatch.setattr("tallystick.services.iso.reports.outbox.UNUSED_S_MAX", 3_600)
     monkeypatch.setattr(lists, "compute_current_digest", lambda _: b"digest")
-    monkeypatch.setattr(delivery_gate, "list_versions", lambda *args: [lists.list_versions(*args)])
     url = "" if engine == "sqlite" else request.getfixturevalue("server").create_database()
     async with open_gateways(tmp_path, fake_ledger, BIRCH, ALDER, stores=[url]) as (birch, alder):
-        birch.holds_back_hits = holds_back_hits
-        birch.start()
-        await birch.database.write(hits.update_settings, BIRCH, holds_back_hits=holds_back_hits)
         stages = PayeeStages(alder, birch, channel)
         await stages.notifier.start()
         await stages.run_batch(1)  # registers the parties and recovers the folders
         for size in (1, 20):
             await stages.run_batch(size)
-            for stage, budget in BUDGETS[channel, holds_back_hits].items():
+            for stage, budget in BUDGETS[channel].items():
                 expected = dict(zip(KINDS, budget, strict=True))
                 expected["fsyncs"] += size if expected["fsyncs"] else 0
                 if url:  # PostgreSQL's transactions need no thread
@@ -138,4 +135,4 @@ async def test_work_per_batch_is_fixed(
                 assert {kind: work.counts[kind] for kind in KINDS} == expected, work.describe()
             total = sum((work.counts for work in stages.work.values()), Counter())
             records = total["encryptions"] / size, total["decryptions"] / size
-            assert (records, total["key commits"]) == (RECORDS[channel, holds_back_hits], 0)
+            assert (records, total["key commits"]) == (RECORDS[channel], 0)

@@ -116,7 +116,6 @@ class Scheme:
 def scheme(tmp_path, monkeypatch):
     monkeypatch.setattr(bank_file, "fetch_settlement_account", AsyncMock(return_value=None))
     ledger = FakeLedger()
-    ledger.raise_level()
     with BooksHarness(tmp_path, ledger) as harness:
         yield Scheme(tmp_path, harness)
 
@@ -207,7 +206,7 @@ def test_listed_bic_is_refused_from_other_senders_even_if_its_bank_is_not_paid(s
     payments = [(SimpleNamespace(payment=id_), Mock(content=content)) for id_ in senders]
 
     def find_accounts(snapshot, identifiers):
-        return store.find_known_accounts(scheme.harness.vault, ALDER, True, snapshot, identifiers)
+        return store.find_known_accounts(scheme.harness.vault, ALDER, snapshot, identifiers)
 
     rejections = scheme.query(find_foreign_instructions, senders, None, payments, find_accounts)
     assert list(rejections) == [b"x" * 32]

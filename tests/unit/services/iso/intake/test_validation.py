@@ -1,7 +1,6 @@
 """Which errors reject one payment, which refuse a file, and what SEPA messages may omit."""
 
 import re
-from dataclasses import replace
 
 import pytest
 
@@ -38,11 +37,10 @@ CARD = "4111111111111111"
 PAYMENTS = list(map(payment_xml, make_uetrs(3)))
 BATCH = to_batch(*PAYMENTS)
 WRONG_IBAN = IBAN.replace("DE89", "DE88")
-SEPA_WRITER = replace(WRITER, quotes_instant_payments=True)
 
 
 async def validate(text, validator=None):
-    validator = validator or FileValidator(isolates_errors=True)
+    validator = validator or FileValidator()
     return await validator.validate(list(validator.parse([text.encode()])), NOW)
 
 
@@ -50,8 +48,8 @@ def list_reasons(messages):
     return [build_invalid_status(item).reason if item.payment_faults else "" for item in messages]
 
 
-def write_status(message, writer=SEPA_WRITER):
-    return build_payment_status_report(writer, message, 1, "RJCT", "FF01", None, NOW, "A-1")
+def write_status(message):
+    return build_payment_status_report(WRITER, message, 1, "RJCT", "FF01", None, NOW, "A-1")
 
 
 @pytest.mark.parametrize(
@@ -79,8 +77,6 @@ async def test_wrong_value_rejects_only_its_payment(validate_xml, old, new, reas
     assert "x" * INVALID_TEXT_LENGTH_MAX not in repr(invalid)
     assert "Boulangerie Petit" in [party.name for party in extract_parties(invalid.canonical)]
     validate_xml(write_status(invalid))
-    with pytest.raises(BadFile):
-        await validate(text, FileValidator())
 
 
 @pytest.mark.parametrize(
@@ -102,7 +98,7 @@ async def test_error_in_an_id_or_in_the_structure_refuses_the_file(old, new):
 
 @pytest.mark.parametrize("name", ["pacs.008.001.08", "pacs.009.001.08", "pain.001.001.09"])
 async def test_no_invalid_value_passes_or_breaks_its_status(validate_xml, name):
-    text, validator = sample_document(name), FileValidator(isolates_errors=True)
+    text, validator = sample_document(name), FileValidator()
     await validate(text, validator)  # its shape is known from here on
     rejected_count = 0
     for value in re.finditer("(?<=>)[^<]+", text):
@@ -126,26 +122,24 @@ async def test_invalid_return_keeps_its_id():
             await validate(sample_document("pacs.004.001.09").replace(old, new))
 
 
-async def test_instant_order_is_rejected_only_with_isolated_errors():
+async def test_instant_order_is_rejected_alone():
     text = sample_document("pain.001.001.09").replace("</PmtId>", f"</PmtId>{INSTANT}", 1)
     assert list_reasons(await validate(text)) == ["FF05", "", ""]
-    assert list_reasons(await validate(text, FileValidator())) == ["", "", ""]
 
 
 async def test_refusal_lists_the_errors_and_denies_no_earlier_payment():
-    batch = to_batch(*map(payment_xml, make_uetrs(FAULTS_MAX + 1)))
+    batch = to_batch(*map(payment_xml, make_uetrs(FAULTS_MAX))).replace(IBAN, WRONG_IBAN)
+    early_return = sample_document("pacs.004.001.09").replace(DAY, "2099-01-01")
     with pytest.raises(BadFile, match=r"Further errors: 1\.$") as refusal:
-        await validate(batch.replace(IBAN, WRONG_IBAN), FileValidator())
-    assert str(refusal.value).count(WRONG_IBAN) == FAULTS_MAX
-    with pytest.raises(BadFile, match="any payment that it repeats keeps its status"):
-        await validate(BATCH.replace(DAY, "2099-01-01", 1), FileValidator())
+        await validate(f"<All>{batch}{early_return}</All>")
+    assert str(refusal.value).count(WRONG_IBAN) == FAULTS_MAX - 1
+    assert "any payment that it repeats keeps its status" in str(refusal.value)
 
 
 async def test_errors_and_copies_reach_the_worker_from_memory_and_from_the_store(
     tmp_path, database
 ):
     async with running_gateway(tmp_path, database) as gateway:
-        gateway.intake.validator.isolates_errors = True
         gateway.payments.verdict = lambda _, message: build_invalid_status(message)
         small, large = (to_batch(text, text).replace(DAY, "2099-01-01") for text in PAYMENTS[:2])
         result = await gateway.intake.ingest_request(small.encode())
@@ -161,7 +155,6 @@ async def test_errors_and_copies_reach_the_worker_from_memory_and_from_the_store
 
 async def test_refused_customer_file_gets_no_group_status(tmp_path, database, validate_xml):
     async with running_gateway(tmp_path, database) as gateway:
-        gateway.answers.documents = replace(gateway.answers.documents, safe_refunds=True)
         result = await gateway.take(sample_document("pain.001.001.03").replace(">41<", ">42<"))
         response = await gateway.answers.reject_file(result.rejection, "orders.xml")
         assert list(validate_xml(response)) == ["admi.002.001.01"]
@@ -209,10 +202,10 @@ async def test_batched_return_without_agents_equals_the_same_return_sent_alone(v
 def test_instant_status_has_the_fields_of_the_sepa_scheme(validate_xml):
     tags = "OrgnlGrpInfAndSts", "StsId", "AccptncDtTm", "OrgnlTxRef"
 
-    def count_fields(text, writer=SEPA_WRITER):
-        (document,) = validate_xml(write_status(parse_single_message(text), writer)).values()
+    def count_fields(text):
+        (document,) = validate_xml(write_status(parse_single_message(text))).values()
         return {len(find_texts(document, tag)) for tag in tags}
 
     assert count_fields(build_instant(UETR, 1_000)) == {1}
     assert count_fields(build_investigation(UETR, 1_000)) == {1}
-    assert count_fields(build_instant(UETR, 1_000), WRITER) == count_fields(PAYMENTS[0]) == {0}
+    assert count_fields(PAYMENTS[0]) == {0}

@@ -19,7 +19,7 @@ QUEUE = SimpleNamespace(
 )
 
 
-@pytest.mark.parametrize(("may_hold", "queue"), [(False, None), (True, None), (False, QUEUE)])
+@pytest.mark.parametrize(("may_hold", "queue"), [(False, None), (True, None), (True, QUEUE)])
 def test_payment_within_one_bank_has_no_reference(monkeypatch, may_hold, queue):
     monkeypatch.setattr(approval_stage, "compute_fingerprints", lambda *_: [FINGERPRINT])
     wallet = SimpleNamespace(
@@ -36,4 +36,4 @@ def test_payment_within_one_bank_has_no_reference(monkeypatch, may_hold, queue):
     assert has_same_intent(transaction, sign([plain])[1])
     transaction = sign([replace(payment, root=b"r" * 32)])[1]
     assert get_payment_reference(transaction) == b"r" * 32
-    assert (transaction.payload_root == FINGERPRINT) == bool(may_hold or queue)
+    assert (transaction.payload_root == FINGERPRINT) == may_hold

@@ -71,7 +71,7 @@ async def test_am05_allows_no_refund_if_another_id_may_have_been_used(
 ):
     ledger, processor, books = AsyncMock(), AsyncMock(), AsyncMock()
     ledger.before.look_up.side_effect = lambda ids: dict.fromkeys(ids, other_form)
-    processor.withhold.side_effect = lambda _, verdicts: verdicts
+    processor.refunds.withhold.side_effect = lambda _, verdicts: verdicts
     books.run_query.return_value = False  # no account has paid the message's own id
     statuses = StoredStatuses(None, None, ledger, processor, books, 1)
     payment = build_row(KEY, is_paid), MESSAGE

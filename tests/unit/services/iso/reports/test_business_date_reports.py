@@ -26,7 +26,6 @@ NEXT = TODAY + timedelta(days=3)
 def fake_ledger() -> FakeLedger:
     """A ledger on which the USD day closes after a minute, and `NEXT` opens a minute later."""
     ledger = FakeLedger()
-    ledger.upgrade_to()
     payer, payee, start_ms = (
         ledger.get_root_holder(ALDER),
         ledger.get_root_holder(BIRCH),

@@ -5,15 +5,12 @@ import pytest
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import encode
-from tallystick.services.database.tables.gateway import GATEWAY
 from tallystick.services.iso.identity import Identity
 from tallystick.services.iso.store import message_store, store_ownership
-from tallystick.services.iso.store.store_ownership import LEASE_MS
 from tallystick.services.sql.connections import open_database
 from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
 
 A, B, A_SECOND = Identity(1, b"a" * 20), Identity(2, b"b" * 20), Identity(1, b"s" * 20)
-NOW_MS = 1_798_000_000_000
 
 
 @pytest.fixture
@@ -24,13 +21,9 @@ async def gateway(tmp_path):
     await database.close()
 
 
-async def acquire_store(
-    bank, identity: Identity, holder: bytes = b"here", after_ms: int = 0
-) -> None:
+async def acquire_store(bank, identity: Identity) -> None:
     other_accounts = {candidate.account for candidate in (A, B) if candidate.bank != identity.bank}
-    await bank.database.write_durably(
-        store_ownership.acquire, identity, other_accounts, holder, NOW_MS + after_ms
-    )
+    await bank.database.write_durably(store_ownership.acquire, identity, other_accounts)
 
 
 async def store_legacy_payment(gateway, identity: Identity, uetr: str) -> None:
@@ -38,17 +31,6 @@ async def store_legacy_payment(gateway, identity: Identity, uetr: str) -> None:
     row = (await gateway.database.read(message_store.read_due_messages, gateway.now_ms, 10))[-1]
     transfer = Transfer(1, 0, identity.account, row.key, 1, bytes(32), bytes(20), "EUR", 1)
     await gateway.database.write_durably(message_store.store_signed, {row.number: encode(transfer)})
-
-
-async def test_store_is_refused_while_an_earlier_release_holds_its_lease(gateway):
-    await acquire_store(gateway, A)
-    await acquire_store(gateway, A, b"there")
-    lease = GATEWAY.update().values(holder=b"here", renewed_ms=NOW_MS)
-    for holder, after_ms in (b"here", 0), (b"there", LEASE_MS):
-        await gateway.database.write(lambda connection: connection.execute(lease))
-        with pytest.raises(OperationalError, match="earlier release is using"):
-            await acquire_store(gateway, A, b"there", LEASE_MS - 1)
-        await acquire_store(gateway, A, holder, after_ms)
 
 
 async def test_gateway_account_can_change_only_without_pending_messages(gateway):
