@@ -142,7 +142,7 @@ class BenchBank:
             account = AccountId(require_settled(await root.open_account([key])).opened or b"")
             require_settled(await root.assign_bank_role(ATTESTER, account))
             rules = await plan_screening_rules(root, network.bank_ids[name], "hold")
-            require_settled(await root.apply_change("".join(rules.values())))
+            require_settled(await root.apply_change(tomllib.loads("".join(rules.values()))))
         return account
 
     def fetch_balance_minor(self) -> int:
