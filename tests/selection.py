@@ -37,7 +37,7 @@ LONG_TESTS = {
     "tests/e2e/deployment/test_fresh_system.py::test_storage_tests_pass_with_compiled_leveldb": (
         "needs the same two systems"
     ),
-    "tests/kubernetes/test_pods.py::test_chart_settles_payments_through_an_upgrade_and_backs_up": (
+    "tests/kubernetes/test_pods.py::test_chart_settles_payments_through_a_redeployment_and_backs_up": (
         "runs two banks under a kubelet, and replaces every pod"
     ),
     "tests/operations/test_operations.py::"

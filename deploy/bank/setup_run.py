@@ -141,7 +141,7 @@ class SetupRun:
         report: Callable[[str], None],
     ) -> None:
         context = self.context = store.context
-        self._store, self._keys, self._report = store, keys, report
+        self.store, self._keys, self._report = store, keys, report
         self._first_changes = books_changes
         self.counterparties = ListedCounterparties(store)
         self.own_file = OwnFile(store)
@@ -163,7 +163,7 @@ class SetupRun:
             *self._keys.plan(self.own_file.keys_path),
             *access_setup.plan_tokens(context, self._keys.signers),
             *token_renewal.plan_renewal(context),
-            *await store_setup.plan_screening(self._store),
+            *await store_setup.plan_screening(self.store),
         ]
         if context.settings.exchange.is_file():
             context.file.report("exchange", "must be a folder")
@@ -255,9 +255,9 @@ class SetupRun:
     async def _plan_final_changes(self, ledger: LedgerPlan, bank_file: BankFile) -> list[Change]:
         return [
             *service_settings.plan_service_settings(self.context, self._keys, ledger.accounts),
-            *await plan_signed_screening(self._store),
+            *await plan_signed_screening(self.store),
             *access_setup.plan_profiles(self.context, self._keys, ledger.accounts),
-            *await store_setup.plan_reviewer_names(self._store, ledger.accounts),
+            *await store_setup.plan_reviewer_names(self.store, ledger.accounts),
             *self.own_file.plan_publication(bank_file),
         ]
 

@@ -60,7 +60,7 @@ def _describe_reviewer(state: LedgerState) -> str:
 
 def _describe_operator(policy: Policy, limits: str) -> str:
     screening = "remove a list until `bank setup` has started the screening log"
-    if policy.is_enforced:
+    if policy.is_started:
         remaining = max(0, policy.settings.removal_allowance - policy.removed_count)
         screening = f"withhold a list's update, and remove {remaining} more list entries"
     return (

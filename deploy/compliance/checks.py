@@ -212,7 +212,7 @@ class _BankChecks:
         return error_finding("customers", message, f"{remedy}, and set require_payer_name = true")
 
     def check_screening_log(self, policy: Policy) -> Finding:
-        if policy.is_enforced:
+        if policy.is_started:
             return ok_finding("clearing", "Clearing a hit needs two officers.")
         message = "The screening log has not been started, so no hit can be cleared."
         options = f"--bank {self._name}{self._config_option}"

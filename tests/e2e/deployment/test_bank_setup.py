@@ -438,7 +438,7 @@ def test_setup_ignores_an_altered_bank_file_and_waits_for_a_valid_one(network) -
 
     async def plan_with_listed_bic():
         async with setup_run.open_setup(alpha.folder, None, print) as setup:
-            store = setup._store
+            store = setup.store
             await store.replace_payees((), [build_payee("Third Bank", b"3" * 20, bic="BANKFRPP")])
             plan = await setup.plan()
             await store.replace_payees(await store.find_payees(bic_identifier("BANKFRPP")), [])

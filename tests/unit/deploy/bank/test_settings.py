@@ -448,7 +448,8 @@ def test_each_instance_gets_its_own_addresses_and_folder(tmp_path, monkeypatch) 
         'jwks = "j"\napi_port = 7602\nkeep_years = 10\n',
         "fraud/fraud.toml": "",
         "iso/iso.toml": 'books = "../books/books.toml"\nkeystore = "k"\npassword = "p"\n'
-        'token = "t"\nname = "Bank"\nbic = "BANKDEFF"\nlisten = "[::]:7691"\n',
+        'token = "t"\nname = "Bank"\nbic = "BANKDEFF"\nlisten = "[::]:7691"\n'
+        "safe_refunds = true\nhold_back_hits = true\nrequest_approval = true\nmay_wait = true\n",
         "node/node.toml": "an instance without `node = true` never reads this",
     }
     for name, text in files.items():
@@ -511,7 +512,7 @@ def test_bank_file_may_be_reformatted_but_has_no_duplicate_keys() -> None:
         ('payers = ["Carla"]', "", "no treasurer or approver"),
         ('readers = ["carla"]', "", "also in reviewers.Carla"),
         ("", f'[treasurers]\nTara = "{DEV.key.hex()}"', "same name or key"),
-        ("", "[screening]\ndual_clearing = false", "line 21: screening.dual_clearing: cannot be"),
+        ("", "[screening]\ndual_clearing = false", "line 20: screening.dual_clearing: cannot be"),
         ("", "[screening]\nremoval_allowance = 101", "must be 0 to 100"),
     ],
 )
