@@ -6,14 +6,13 @@ replaced by one that prints installation instructions.
 """
 
 from collections.abc import Callable, Iterator, Mapping
-from copy import copy
 from importlib import import_module
 from typing import Any, ClassVar, Final, TypeVar
 
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from tallystick.cli.command_table import COMMANDS, SECTIONS, SUPERSEDED, Entry
+from tallystick.cli.command_table import COMMANDS, SECTIONS, Entry
 from tallystick.cli.error_boundary import error_boundary, guard_wallet_command
 from tallystick.cli.extras import Extra
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
@@ -25,7 +24,6 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 _IS_SERVER: Final = "tallystick.is_server"
 _AS_JSON: Final = "tallystick.as_json"
 """Keys in `Context.meta`, which all the groups on a command line share."""
-_SUPERSEDED: Final = "Superseded commands"
 
 
 class CommandGroup(TyperGroup):
@@ -49,15 +47,12 @@ class CommandGroup(TyperGroup):
             return super().invoke(ctx)
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
-        """List the commands under the group's `headings`, and the superseded ones last."""
+        """List the commands under the group's `headings`."""
         table_heading, own_heading = self.headings or ("Commands", "Commands")
-        sections: dict[str, dict[str, str]] = {table_heading: {}, own_heading: {}, _SUPERSEDED: {}}
+        sections: dict[str, dict[str, str]] = {table_heading: {}, own_heading: {}}
         for name, command in self.commands.items():
-            if advice := SUPERSEDED.get(" ".join([*_list_command_names(ctx), name])):
-                sections[_SUPERSEDED][name] = advice
-            elif not command.hidden:
-                heading = table_heading if name in self.entries else own_heading
-                sections[heading][name] = command.short_help or command.help or ""
+            heading = table_heading if name in self.entries else own_heading
+            sections[heading][name] = command.short_help or command.help or ""
         _write_sections(formatter, {heading: rows for heading, rows in sections.items() if rows})
 
 
@@ -75,10 +70,6 @@ class RootGroup(CommandGroup):
         _write_sections(formatter, sections)
 
 
-def _list_command_names(ctx: Any) -> list[str]:
-    return [*_list_command_names(ctx.parent), ctx.info_name] if ctx.parent else []
-
-
 def _write_sections(formatter: Any, sections: Mapping[str, Mapping[str, str]]) -> None:
     name_width = max(len(name) for summaries in sections.values() for name in summaries)
     summary_length = 2 * (formatter.width - name_width - 4)
@@ -92,10 +83,9 @@ def _write_sections(formatter: Any, sections: Mapping[str, Mapping[str, str]]) -
 
 
 class _Registry(typer.Typer):
-    """Registers commands with option groups, earlier flag spellings and wallet error reports."""
+    """Registers commands with option groups and wallet error reports."""
 
     def command(self, name: str | None = None, **settings: Any) -> Callable[[Function], Function]:
-        settings.setdefault("cls", CommandWithEarlierFlags)
         register = super().command(name, **settings)
 
         def decorate(function: Function) -> Function:
@@ -153,9 +143,9 @@ def _load_command(name: str, entry: Entry) -> Command:
     target = getattr(import_module(f"tallystick.cli.{module}"), attribute)
     parent = command_group("")
     if isinstance(target, typer.Typer):
-        parent.add_typer(target, name=name, hidden=entry.is_hidden)
+        parent.add_typer(target, name=name)
     else:
-        parent.command(name, hidden=entry.is_hidden)(target)
+        parent.command(name)(target)
     return typer.main.get_group(parent).commands[name]
 
 
@@ -165,7 +155,6 @@ def _build_placeholder(name: str, entry: Entry, extra: Extra) -> Command:
         name,
         callback=extra.require,
         help=f"{entry.summary}\n\n\b\n{extra.install_hint()}",
-        hidden=entry.is_hidden,
         rich_markup_mode=None,
         context_settings={
             "allow_extra_args": True,
@@ -194,33 +183,3 @@ def _takes_value(parameter: Any) -> bool:
 
 def _shorten_summary(summary: str, length_max: int) -> str:
     return TyperCommand(None, help=summary).get_short_help_str(length_max)
-
-
-class CommandWithEarlierFlags(TyperCommand):
-    """A command whose help shows only the first long spelling of each option.
-
-    Declare a renamed flag as `typer.Option("--current", "--earlier")`. A renamed command needs only
-    a second, hidden registration. GLOSSARY.md lists the earlier names.
-    """
-
-    @property
-    def documented_params(self) -> list[Any]:
-        """Copies of the command's parameters, without the earlier spellings."""
-        parameters = [copy(parameter) for parameter in self.params]
-        for parameter in parameters:
-            earlier_flags = [flag for flag in parameter.opts if flag.startswith("--")][1:]
-            parameter.opts = [flag for flag in parameter.opts if flag not in earlier_flags]
-        return parameters
-
-    def format_help_text(self, ctx: Any, formatter: Any) -> None:
-        """Write the description, and the alternative to a superseded command."""
-        super().format_help_text(ctx, formatter)
-        if advice := SUPERSEDED.get(" ".join(_list_command_names(ctx))):
-            with formatter.section("Superseded"):
-                formatter.write_text(advice)
-
-    def format_options(self, ctx: Any, formatter: Any) -> None:
-        """Write the arguments and options under their current names."""
-        documented = copy(self)
-        documented.params = self.documented_params
-        TyperCommand.format_options(documented, ctx, formatter)

@@ -3,7 +3,7 @@ group's module. It names each definition as text, so that reading the table impo
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Final
 
 from tallystick.cli.extras import BOOKS, EVENTS, FRAUD, Extra
@@ -23,8 +23,6 @@ class Entry:
     """The group's commands that other modules define."""
     headings: tuple[str, str] | None = None
     """The headings in the group's help over `subcommands` and over its other commands."""
-    is_hidden: bool = False
-    """True for an earlier name, which works but is not listed."""
 
 
 SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
@@ -108,7 +106,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
     "Compliance": {
         "compliance": Entry(
             "compliance.commands:compliance_app",
-            "Set up and check a bank's screening and monitoring.",
+            "Check a bank's screening and monitoring.",
             extra=FRAUD,
         ),
         "holds": Entry("waiting.commands:app", "List, release and deny payments held for review."),
@@ -212,7 +210,6 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
             subcommands={
                 "reload": Entry("node.commands:reload"),
                 "rekey": Entry("node.encryption:rekey"),
-                "seal": Entry("node.encryption:encrypt", is_hidden=True),
                 "encrypt": Entry("node.encryption:encrypt"),
                 "encrypt-keys": Entry("node.encryption:encrypt_keys"),
                 "decrypt-keys": Entry("node.encryption:decrypt_keys"),
@@ -261,9 +258,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
             subcommands={
                 "run": Entry("iso.gateway:run_iso"),
                 "descriptor": Entry("iso.gateway:create_gateway_descriptor"),
-                "card": Entry("iso.gateway:create_gateway_descriptor", is_hidden=True),
                 "trust": Entry("iso.gateway:trust_gateway"),
-                "know": Entry("iso.gateway:trust_gateway", is_hidden=True),
                 "prove": Entry("iso.gateway:prove_message"),
                 "resolve": Entry("iso.gateway:resolve_message"),
                 "trace": Entry("iso.gateway:trace_payment"),
@@ -317,27 +312,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
 }
 """The top-level commands under the headings of `tallystick --help`, in display order."""
 
-_LISTED: Final = {name: entry for section in SECTIONS.values() for name, entry in section.items()}
-
-COMMANDS: Final[Mapping[str, Entry]] = _LISTED | {
-    "waiting": replace(_LISTED["holds"], is_hidden=True),
-    "people": replace(_LISTED["personal-data"], is_hidden=True),
+COMMANDS: Final[Mapping[str, Entry]] = {
+    name: entry for section in SECTIONS.values() for name, entry in section.items()
 }
-"""Every top-level command, including the earlier names."""
-
-SUPERSEDED: Final[Mapping[str, str]] = {
-    "books install": "For a bank, use `bank install`.",
-    "books run": "For a bank, use `bank run`.",
-    "compliance init": "Use `bank setup`.",
-    "fraud install": "For a bank, use `bank install`.",
-    "fraud rules init": "Use `bank setup`.",
-    "fraud run": "For a bank, use `bank run`.",
-    "fraud screening embargo": "Use `[screening]` in `bank.toml`.",
-    "fraud screening set": "Use `[screening]` in `bank.toml`.",
-    "holds set-reviewers": "Use `[reviewers]` in `bank.toml`.",
-    "iso install": "Use `bank install`.",
-    "iso run": "Use `bank run`.",
-    "iso trust": "Use `bank setup`.",
-    "network up": "To try Tallystick, use `sandbox`.",
-}
-"""Commands that keep working but are listed last, each with the recommended alternative."""
+"""Every top-level command."""

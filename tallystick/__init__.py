@@ -15,7 +15,7 @@ __version__ = "0.6.0"
 if TYPE_CHECKING:
     from tallystick import errors
     from tallystick.network.proofs.json_format import absence_to_bytes, receipt_to_bytes
-    from tallystick.network.proofs.non_inclusion import Absence, NonInclusionProof, verify_absence
+    from tallystick.network.proofs.non_inclusion import NonInclusionProof, verify_absence
     from tallystick.network.proofs.receipts import Receipt
     from tallystick.network.proofs.verification_result import Verdict
     from tallystick.network.wire.genesis import Genesis
@@ -39,12 +39,11 @@ if TYPE_CHECKING:
         Rejected,
         Settled,
     )
-    from tallystick.wallet.core.payee_credential import Badge, PayeeCredential
+    from tallystick.wallet.core.payee_credential import PayeeCredential
     from tallystick.wallet.core.payment_queue import Calendar, PaymentQueue, QueuedPayment
     from tallystick.wallet.core.payment_request import PaymentRequest, RequestVerdict
     from tallystick.wallet.errors import (
         NotAccepted,
-        NotTaken,
         OutcomeUnknown,
         Unreachable,
         Untrusted,
@@ -68,7 +67,7 @@ if TYPE_CHECKING:
     )
 
 _HOMES = {
-    "tallystick.network.proofs.non_inclusion": ("Absence", "NonInclusionProof", "verify_absence"),
+    "tallystick.network.proofs.non_inclusion": ("NonInclusionProof", "verify_absence"),
     "tallystick.network.proofs.json_format": ("absence_to_bytes", "receipt_to_bytes"),
     "tallystick.network.proofs.receipts": ("Receipt",),
     "tallystick.network.proofs.verification_result": ("Verdict",),
@@ -84,7 +83,7 @@ _HOMES = {
     "tallystick.wallet.core.payment_queue": ("Calendar", "PaymentQueue", "QueuedPayment"),
     "tallystick.wallet.core.deal": ("Deal",),
     "tallystick.wallet.core.deal_status": ("DealState", "DealStatus", "PendingDeal"),
-    "tallystick.wallet.core.payee_credential": ("Badge", "PayeeCredential"),
+    "tallystick.wallet.core.payee_credential": ("PayeeCredential",),
     "tallystick.wallet.core.payment_request": ("PaymentRequest", "RequestVerdict"),
     "tallystick.wallet.core.outcomes": (
         "Accepted",
@@ -98,7 +97,6 @@ _HOMES = {
     ),
     "tallystick.wallet.errors": (
         "NotAccepted",
-        "NotTaken",
         "OutcomeUnknown",
         "Unreachable",
         "Untrusted",
@@ -130,13 +128,11 @@ _MODULES = {
 _HOME_OF = {name: home for home, names in _HOMES.items() for name in names}
 
 __all__ = [
-    "Absence",
     "Accepted",
     "AppToken",
     "ApprovalBatch",
     "ApprovalPending",
     "Authorization",
-    "Badge",
     "Balance",
     "BlockingWallet",
     "BusinessDay",
@@ -154,7 +150,6 @@ __all__ = [
     "NetworkFile",
     "NonInclusionProof",
     "NotAccepted",
-    "NotTaken",
     "OpeningHours",
     "Outcome",
     "OutcomeUnknown",

@@ -15,7 +15,6 @@ from tallystick.wallet.errors import (
     NotAccepted,
     NotFound,
     NotSent,
-    NotTaken,
     OutcomeUnknown,
     RefundTooLarge,
     SecondSignatureRequired,
@@ -25,9 +24,6 @@ from tallystick.wallet.errors import (
     WalletError,
     WrongNetwork,
 )
-
-# Reachable as `tallystick.errors.NAME` in earlier releases, but not part of the documented API.
-from tallystick.wallet.errors import HINTS, P, from_problem, from_refused, own_errors  # noqa: F401  # isort: skip
 
 __all__ = [
     "Archived",
@@ -42,7 +38,6 @@ __all__ = [
     "NotAccepted",
     "NotFound",
     "NotSent",
-    "NotTaken",
     "OutcomeUnknown",
     "RefundTooLarge",
     "SecondSignatureRequired",

@@ -4,13 +4,24 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import structlog
 
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.deploy.local_network.network_runner import NetworkRunner, limit_logging_to_errors
+from tallystick.network.wire.ids import AccountId
 from tallystick.node.core.status import NodeStatus
 from tallystick.testing import RunningNetwork
+from tallystick.wallet.keys.signers import Signer
+from tallystick.wallet.submission import level_guard
+
+
+@contextmanager
+def sending_at_any_level() -> Iterator[None]:
+    """Let wallets write an older level's history, as the SDK of an earlier release did."""
+    with patch.object(level_guard, "is_allowed_at_every_level", return_value=True):
+        yield
 
 
 class NetworkAtLevel(RunningNetwork):
@@ -23,6 +34,14 @@ class NetworkAtLevel(RunningNetwork):
     def start(self) -> None:
         NetworkRunner.start(self)
         self.raise_level(self._first_level)
+
+    def fund(self, account: AccountId | str, amount: str, asset: str = "USD") -> None:
+        with sending_at_any_level():
+            super().fund(account, amount, asset)
+
+    def open_account(self, participant: str, signer: Signer, tier: int = 1) -> AccountId:
+        with sending_at_any_level():
+            return super().open_account(participant, signer, tier)
 
 
 @contextmanager

@@ -33,7 +33,7 @@ from tallystick.wallet.history.incoming import Incoming
 from tallystick.wallet.history.pending_events import PendingEvent
 from tallystick.wallet.submission.bulk import BulkWait
 from tallystick.wallet.transport.app_token import AppToken
-from tallystick.wallet.transport.endpoints import PATIENCE, Timeouts
+from tallystick.wallet.transport.endpoints import Timeouts
 from tallystick.wallet.transport.network_file import NetworkFile
 
 P = ParamSpec("P")
@@ -108,7 +108,6 @@ class BlockingWallet:
         *,
         certificate: tuple[Path, Path] | None = None,
         timeouts: Timeouts | None = None,
-        patience: Timeouts = PATIENCE,
     ) -> Self:
         """Create a wallet and check that a node responds and belongs to the expected network.
 
@@ -130,9 +129,7 @@ class BlockingWallet:
             WrongNetwork: The nodes belong to a network with a different genesis document.
             Unreachable: No node responded.
         """
-        wallet = Wallet(
-            network, signer, account, token, certificate=certificate, timeouts=timeouts or patience
-        )
+        wallet = Wallet(network, signer, account, token, certificate=certificate, timeouts=timeouts)
         blocking_wallet = cls(wallet)
         try:
             blocking_wallet._run(wallet._check_network())
@@ -280,20 +277,6 @@ class BlockingWallet:
     complete_root_key_recovery = _wrap_async_method(Wallet.complete_root_key_recovery)
     bank_grants = _wrap_async_method(Wallet.bank_grants)
     revoke_bank_grants = _wrap_async_method(Wallet.revoke_bank_grants)
-
-    # Earlier names, kept for compatibility
-    appoint = _wrap_async_method(Wallet.appoint)
-    change = apply_change
-    confirm_request = verify_request
-    end_of = wait_for_outcome
-    expect = register_request
-    keep_proofs = enable_statement_proofs
-    let_go = release
-    ready = collect_readiness
-    record = state_record
-    resolve = fetch_outcome
-    sign_badge = sign_payee_credential
-    waiting = held_payments
 
     @_copy_docstring(Wallet.submit_many)
     def submit_many(

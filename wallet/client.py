@@ -64,6 +64,7 @@ from tallystick.wallet.reads.bank_lookup import BankLookup
 from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.submission.bulk import BulkSubmission, BulkWait
 from tallystick.wallet.submission.idempotency import IdempotencyCheck
+from tallystick.wallet.submission.level_guard import LevelGuard
 from tallystick.wallet.submission.merged_requests import SubmissionMerger
 from tallystick.wallet.submission.outcome_lookup import OutcomePoller
 from tallystick.wallet.submission.retry import Wait
@@ -76,21 +77,6 @@ from tallystick.wallet.transport.tls import Credentials
 from tallystick.wallet.verification.network_follower import NetworkFollower
 from tallystick.wallet.verification.payee_credentials import Badges
 from tallystick.wallet.verification.response_checks import Checker
-
-_OVERRIDABLE_EARLIER_NAMES = (
-    "change",
-    "expect",
-    "first_outcome",
-    "keep_proofs",
-    "outcome_beside",
-    "ready",
-    "record",
-    "resolve",
-    "send_unless_paid",
-    "sign_badge",
-    "waiting",
-)
-"""Names under which the SDK used to call its own methods, so a subclass may override them."""
 
 
 class Wallet(
@@ -111,8 +97,12 @@ class Wallet(
     Create a wallet with `Wallet.connect`, and use it in a single event loop. Close the wallet by
     calling `close`, or use it in an `async with` block. After the wallet is closed, methods that
     use the network raise `Closed`. Methods that sign a transaction raise `BadFile` if the wallet
-    has no signer or no account. If the network's protocol level is too low for a method, the method
-    fails with the reason `NOT_AT_THIS_LEVEL`.
+    has no signer or no account.
+
+    Reads and verification work at every protocol level. On a network below level 10, the wallet
+    sends only protocol upgrades, changes of validators and keys, a successor's takeover, plain
+    transfers, and what stops money or ends a hold. Any other transaction raises `NotSent` with the
+    reason `NOT_AT_THIS_LEVEL`.
     """
 
     def __init__(
@@ -124,7 +114,6 @@ class Wallet(
         *,
         certificate: tuple[Path, Path] | None = None,
         timeouts: Timeouts | None = None,
-        patience: Timeouts = PATIENCE,
         now_ms: Callable[[], int] = unix_ms,
     ) -> None:
         """Create a wallet without opening a connection. Most applications use `connect` instead.
@@ -154,7 +143,7 @@ class Wallet(
         self.endpoints = Endpoints(
             (*(self.network.balancers or self.network.endpoints), *self.network.fallbacks),
             Credentials(validate_token(token), certificate_path, key_path),
-            timeouts or patience,
+            timeouts or PATIENCE,
             watched=self.network.observers,
             behind=self.network.endpoints if self.network.balancers else (),
         )
@@ -173,16 +162,9 @@ class Wallet(
         self.used_ids = UsedIds(self.endpoints, self.reader, self.checker, self.books, now_ms)
         self.badges = Badges(self.endpoints, self.checker, self.digester, now_ms)
         self._idempotency_check = IdempotencyCheck(self.reader, self.checker, self.used_ids)
+        self._level_guard = LevelGuard(self.endpoints, self.reader)
         self._merger = SubmissionMerger(self.endpoints, self.checker)
         self._recent_requests = BoundedCache(limit=RECENT_REQUESTS_MAX)
-
-    def __init_subclass__(cls, **kwargs: object) -> None:
-        """Make an override of a method's earlier name also override its current name."""
-        super().__init_subclass__(**kwargs)
-        for earlier_name in _OVERRIDABLE_EARLIER_NAMES:
-            current_name = getattr(Wallet, earlier_name).__name__
-            if earlier_name in vars(cls) and current_name not in vars(cls):
-                setattr(cls, current_name, vars(cls)[earlier_name])
 
     @classmethod
     def connect(
@@ -194,7 +176,6 @@ class Wallet(
         *,
         certificate: tuple[Path, Path] | None = None,
         timeouts: Timeouts | None = None,
-        patience: Timeouts = PATIENCE,
     ) -> "Connecting[Self]":
         """Create a wallet and check that a node responds and belongs to the expected network.
 
@@ -223,7 +204,7 @@ class Wallet(
                 account,
                 token,
                 certificate=certificate,
-                timeouts=timeouts or patience,
+                timeouts=timeouts,
             )
         )
 
@@ -242,7 +223,6 @@ class Wallet(
         keep: Callable[[Signed], None] | None = None,
         allow_hold: bool = False,
         review_until: datetime | timedelta | None = None,
-        may_wait: bool = False,
     ) -> Outcome:
         """Send a payment and wait for its verified outcome.
 
@@ -308,7 +288,6 @@ class Wallet(
         """
         await self._ensure_asset_known(asset)
         if review_until is not None:
-            await self._require_instruction_support("A hold with `review_until`")
             return await self._send_split_payment(
                 {parse_account_id(creditor): amount},
                 asset,
@@ -320,7 +299,7 @@ class Wallet(
                 wait=wait,
                 keep=keep,
             )
-        if allow_hold or may_wait:
+        if allow_hold:
             return await self._pay_with_review(
                 creditor,
                 amount,
@@ -568,7 +547,13 @@ class Wallet(
             height,
             wait,
         )
-        return await submission.run()
+        unsent = {
+            position: signed
+            for position, signed in enumerate(signed_transactions)
+            if position not in sent_before
+        }
+        errors = await self._level_guard.find_errors(unsent, timeout_s, is_fresh=False)
+        return await submission.run(errors)
 
     async def fetch_outcome(
         self,
@@ -638,8 +623,6 @@ class Wallet(
             await self.find_original_outcome(transaction, await poller.run())
         )
 
-    resolve = fetch_outcome
-
     async def close(self) -> None:
         """Close all connections. Later calls raise `Closed`."""
         await self.endpoints.close()
@@ -651,6 +634,7 @@ class Wallet(
         """
         self.endpoints.forget_connections()
         self.books.forget_connections()
+        self._level_guard.reset_after_fork()
         self._merger.reset_after_fork()
         self.used_ids.reset_after_fork()
 

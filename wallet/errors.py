@@ -48,12 +48,8 @@ class WalletError(Exception):
 
     @property
     def sentence(self) -> str:
-        """The earlier name of `message`, kept for compatibility."""
+        """The earlier name of `message`."""
         return self.message
-
-    @sentence.setter
-    def sentence(self, message: str) -> None:
-        self.message = message
 
     def with_reference(self, reference: Reference) -> Self:
         """Return a copy of this error with a transaction reference attached.
@@ -67,9 +63,6 @@ class WalletError(Exception):
         clone = type(self).__new__(type(self), *self.args)
         clone.__dict__.update(self.__dict__, reference=reference)
         return clone
-
-    # Earlier names, kept for compatibility.
-    about = with_reference
 
 
 class BadFile(WalletError):
@@ -222,13 +215,6 @@ class NotAccepted(WalletError):
         clone.reference = self.reference
         clone.transactions_max = self.transactions_max
         return clone
-
-    # Earlier names, kept for compatibility.
-    of_this_request = scoped_to_request
-
-
-NotTaken = NotAccepted
-"""The earlier name of `NotAccepted`, kept for compatibility."""
 
 
 class SecondSignatureRequired(NotAccepted):
@@ -414,7 +400,3 @@ def raises_sdk_errors(function: Callable[P, T]) -> Callable[P, T]:
             raise from_refused(error) from None
 
     return wrapper
-
-
-own_errors = raises_sdk_errors
-"""The name under which earlier releases export it."""

@@ -232,7 +232,7 @@ def _show_approval(approval: Approval, wallet: Wallet, json: bool) -> None:
     terms = wallet.terms
     genesis = wallet.network.genesis
     fields: dict[str, Any] = transaction_to_document(approval.transaction)
-    fields |= build_payment_document(encode(approval.transaction), terms, for_signers=True)
+    fields |= build_payment_document(encode(approval.transaction), terms)
     for hidden_field in ("chain", "lane", "witnesses", "amount_minor", "uetr"):
         fields.pop(hidden_field, None)
     if isinstance(approval.transaction, ReplaceSeed):

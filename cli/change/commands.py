@@ -6,7 +6,6 @@ The file format is defined in docs/guides/aml-controls.md and `wallet.core.chang
 """
 
 import sys
-from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -22,13 +21,11 @@ from tallystick.cli.wallet_support.outcome_output import show_rejection_cause
 from tallystick.cli.wallet_support.output import EXIT_REJECTED, show_json
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.submission import Sending
-from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.core.outcomes import Outcome, Rejected
-from tallystick.wallet.errors import BadFile, NotSent
+from tallystick.wallet.errors import BadFile
 from tallystick.wallet.governance.change_checks import check_signer, find_holders_with_other_keys
-from tallystick.wallet.governance.handover import Handover, apply_handover, plan_handover
 
 
 def change(
@@ -61,8 +58,7 @@ def change(
     async def apply_change(wallet: Wallet) -> Outcome:
         plan = await wallet.plan_change(file, id=sender.id)
         needs_approvals = sender.wallet_options.approvals is not None
-        handover = None if needs_approvals else await plan_handover(wallet, plan)
-        sentences = [*plan.sentences, *(handover.describe() if handover else ())]
+        sentences = list(plan.sentences)
         replay_result = await build_replay_document(wallet, plan, days) if replay else {}
         if dry_run and sender.json:
             account = plan.transaction.account.hex()
@@ -81,10 +77,6 @@ def change(
         await check_signer(wallet, plan)
         if not yes:
             confirm_signing()
-        if handover is not None:
-            return await _hand_over(
-                wallet, handover, may_prompt=not yes, timeout_s=sender.timeout_s
-            )
         outcome = await wallet.apply_change(plan, timeout_s=sender.timeout_s)
         if isinstance(outcome, Rejected):
             holders = await find_holders_with_other_keys(wallet, file, plan, outcome)
@@ -93,41 +85,6 @@ def change(
         return outcome
 
     sender.send(apply_change)
-
-
-async def _hand_over(
-    wallet: Wallet, handover: Handover, *, may_prompt: bool, timeout_s: float | None
-) -> Outcome:
-    outcome = await apply_handover(
-        wallet,
-        handover,
-        confirm_keys=partial(_confirm_keys, handover, may_prompt),
-        warn=lambda message: typer.echo(f"Warning: {message}", err=True),
-        timeout_s=timeout_s,
-    )
-    if outcome is None:
-        SENT_RECORD.references.clear()  # both steps are final, and the change itself was not sent
-        raise NotSent(
-            RejectReason.STALE,
-            f"the keys of account {handover.holder.hex()} were not confirmed; it was not made "
-            "the governor",
-            hint="Its bank may have replaced them to take the role. Have their holders check.",
-        )
-    return outcome
-
-
-def _confirm_keys(handover: Handover, may_prompt: bool) -> bool:
-    if not (may_prompt and sys.stdin.isatty()):
-        typer.echo("Warning: the keys of the new governor were not checked.", err=True)
-        return True
-    question = (
-        "The keys are now locked. Ask their holders to run `tallystick account show "
-        f"{handover.holder.hex()}`. Does it show only their keys and threshold?"
-    )
-    try:
-        return typer.confirm(question, err=True)
-    except typer.Abort:
-        return False
 
 
 def _report_other_keys(wallet: Wallet, holders: str, outcome: Rejected, json: bool) -> None:

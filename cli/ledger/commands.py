@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from typer.core import TyperCommand
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.ledger.progress_output import ProgressDisplay
@@ -41,7 +40,7 @@ KeyOption = Annotated[
 ]
 
 
-@ledger_app.command("verify", cls=TyperCommand)  # lists both --depth and --level
+@ledger_app.command("verify")
 def verify(
     target: Annotated[
         Path | None, typer.Argument(metavar="[DIR]", help="A data directory, backup or archive.")
@@ -85,7 +84,6 @@ def repair(
         bool,
         typer.Option(
             "--discard-pending",
-            "--give-up-held",
             help="Continue even if pending payments that this node stored for other nodes are lost.",
         ),
     ] = False,
@@ -148,7 +146,7 @@ def backup(
     print_result(as_json, document, *lines)
 
 
-@ledger_app.command("restore", cls=TyperCommand)  # lists both --depth and --level
+@ledger_app.command("restore")
 def restore(
     source: Annotated[Path, typer.Argument(metavar="BACKUP", help="The backup directory.")],
     config: Config,
@@ -178,7 +176,7 @@ def prune(
         Path, typer.Option("--archive", help="The archive directory. Created if it does not exist.")
     ],
     should_restore: Annotated[
-        bool, typer.Option("--restore", "--put-back", help="Restore blocks from the archive.")
+        bool, typer.Option("--restore", help="Restore blocks from the archive.")
     ] = False,
     key: KeyOption = None,
     as_json: Json = False,

@@ -6,7 +6,7 @@
 from collections.abc import Sequence
 from contextlib import aclosing
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import typer
 
@@ -27,7 +27,6 @@ from tallystick.cli.wallet_support.output import (
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.submission import Sender
 from tallystick.common.atomic_files import write_output
-from tallystick.wallet._api.governance import CONTROLS_LEVEL
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.approvals import Approval
 from tallystick.wallet.core.display_text import format_timestamp
@@ -53,6 +52,9 @@ from tallystick.wallet.governance.upgrade_series import (
 )
 from tallystick.wallet.governance.upgrade_submission import submit_upgrade
 from tallystick.wallet.procedures.limit_rules import render_avoidable_rules_fix
+
+CONTROLS_LEVEL: Final = 4
+"""The protocol level whose limit rows can replace the rules that a plain transfer avoids."""
 
 
 async def send_upgrade(

@@ -80,7 +80,6 @@ def pay(
         bool,
         typer.Option(
             "--allow-hold",
-            "--may-wait",
             help="If the payment violates an AML rule, hold it for manual review by the payer's "
             "bank, with its funds reserved.",
         ),

@@ -65,7 +65,7 @@ def pay(
         bool, typer.Option("--for-customer", help="Apply the customer cut-off.")
     ] = False,
     allow_hold: Annotated[
-        bool, typer.Option("--allow-hold", "--may-wait", help="Allow a hold for manual review.")
+        bool, typer.Option("--allow-hold", help="Allow a hold for manual review.")
     ] = False,
     wait: Annotated[
         bool, typer.Option("--wait", help="If queued, wait up to --timeout for the outcome.")
@@ -209,7 +209,6 @@ def priority_(
 
 
 @app.command("move-to-front")
-@app.command("front", hidden=True)
 def move_to_front(payment: PaymentArgument, payer: OtherPayer = "", *, sender: Sending) -> None:
     """Move a queued payment ahead of all other payments with the same priority."""
     sender.send(
@@ -220,7 +219,6 @@ def move_to_front(payment: PaymentArgument, payer: OtherPayer = "", *, sender: S
 
 
 @app.command("move-to-end")
-@app.command("end", hidden=True)
 def move_to_end(payment: PaymentArgument, payer: OtherPayer = "", *, sender: Sending) -> None:
     """Move a queued payment behind all other payments with the same priority."""
     sender.send(

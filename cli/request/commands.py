@@ -155,7 +155,6 @@ def refund(
         str,
         typer.Option(
             "--idempotency-key",
-            "--name",
             help="Your key for this partial refund. The same key is never refunded twice.",
         ),
     ] = "",
@@ -171,7 +170,6 @@ def refund(
         bool,
         typer.Option(
             "--allow-hold",
-            "--may-wait",
             help="Hold the refund for review if it violates a rule.",
         ),
     ] = False,

@@ -76,7 +76,6 @@ def list_(*, holder: Holder, json: Json = False) -> None:
 
 
 @app.command("release")
-@app.command("let-go", hidden=True)
 def release(payment: Digest, *, sender: Sending) -> None:
     """Release a held payment.
 
@@ -111,7 +110,6 @@ def cancel(payment: Digest, *, sender: Sending) -> None:
 
 
 @app.command("set-reviewers")
-@app.command("appoint", hidden=True)
 def set_reviewers(
     reviewer: Annotated[
         list[str] | None,
@@ -121,7 +119,6 @@ def set_reviewers(
         list[str] | None,
         typer.Option(
             "--dual-approval-above",
-            "--two-above",
             metavar="ASSET=AMOUNT",
             help="Require two reviewers to release payments above this amount. Repeat for each "
             "asset.",

@@ -25,7 +25,7 @@ class CommandWallet(Wallet):
         """
         sealed = signed if isinstance(signed, Signed) else encode_signed(signed, self.digester)
         outcome = await super().send(sealed, **options)
-        return await self.first_outcome(decode(sealed.raw), outcome)
+        return await self.find_original_outcome(decode(sealed.raw), outcome)
 
     async def _submit_with_retries(self, signed: Signed, *args: Any, **kwargs: Any) -> Outcome:
         """Note a transaction so that it can be reported after an interrupt, then submit it. Every

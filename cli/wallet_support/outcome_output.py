@@ -139,12 +139,12 @@ def _build_receipt_fields(outcome: ReceiptOutcome, terms: Terms) -> dict[str, An
 
 
 def build_payment_document(
-    raw: bytes, terms: Terms, moved_minor: int | None = None, *, for_signers: bool = False
+    raw: bytes, terms: Terms, moved_minor: int | None = None
 ) -> dict[str, Any]:
     """Return the details of an encoded transaction as JSON fields, such as payer, payee and amount.
 
     These are always shown, because a valid proof may concern a different payment than the user
-    expects. `for_signers` adds a warning that matters only before the transaction is sent.
+    expects.
     """
     if (kind := unknown_kind_number(raw)) is not None:
         return {"unknown_kind": kind}
@@ -157,7 +157,7 @@ def build_payment_document(
     if isinstance(transaction, Change | ChangePolicy | ControlTransaction):
         if isinstance(transaction, Change | ChangePolicy):
             names = NameFormatter(None)
-            changes = list(describe_change(transaction, terms, names, warns_of_host=for_signers))
+            changes = list(describe_change(transaction, terms, names))
         else:
             changes = describe_control(transaction, terms)
         if isinstance(transaction, Seize):

@@ -27,8 +27,8 @@ from tallystick.wallet.argument_checks import parse_account_id
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome, Settled
+from tallystick.wallet.core.required_level import REQUIRED_LEVEL
 from tallystick.wallet.core.tx_builder import Terms
-from tallystick.wallet.core.upgrade_readiness import SEEDS_LEVEL
 from tallystick.wallet.keys.signers import LocalSigner, Signer
 from tallystick.wallet.reads.protocol_level import CATCH_UP_TIMEOUT_S
 from tallystick.wallet.transport.connection import Connecting
@@ -229,7 +229,7 @@ class NetworkRunner:
 
         while (outcome := self._run_coroutine(upgrade_one_level())) is not None:
             self._wait_until_replicated(self._require_success(outcome))
-        if level >= SEEDS_LEVEL and self.is_confidential:
+        if level >= REQUIRED_LEVEL and self.is_confidential:
             self.replace_public_seeds()
 
     def replace_public_seeds(self) -> None:

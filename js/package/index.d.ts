@@ -25,7 +25,7 @@ export interface Outcome {
   /** The block height and the index in that block, such as 48210-17. */
   place: string;
   id: string;
-  /** Identifies the signed payment, for example in `tallystick waiting deny DIGEST`. */
+  /** Identifies the signed payment, for example in `tallystick holds deny DIGEST`. */
   digest: string;
   /** True if an earlier call made this payment, so this call paid nothing. */
   before: boolean;

@@ -20,7 +20,6 @@ from reference.formatting import (
     render_table,
     wrap,
 )
-from tallystick.cli.command_table import SUPERSEDED
 
 Command = Any
 Parameter = Any
@@ -33,8 +32,7 @@ SHARED_BY_MIN: Final = 20
 
 INTRODUCTION: Final = """\
 This page lists every command and option of `tallystick`. Add `--help` to any command to see the
-same information in a terminal. `tallystick --version` prints the installed release. The
-[glossary](../../GLOSSARY.md#earlier-names) lists earlier names of commands and options."""
+same information in a terminal. `tallystick --version` prints the installed release."""
 
 EXIT_CODES: Final = """\
 ## Exit codes
@@ -77,34 +75,24 @@ An error's `code` field contains a reason code, an SDK error code or one of the 
 
 
 def generate() -> str:
-    visible_commands = dict(_walk_commands("tallystick", typer.main.get_command(program.app)))
-    superseded = {name: visible_commands.pop(f"tallystick {name}") for name in SUPERSEDED}
-    blocks = [INTRODUCTION, "## Commands", _render_index("tallystick", visible_commands)]
-    shared_rows = _find_shared_options(visible_commands)
+    commands = dict(_walk_commands("tallystick", typer.main.get_command(program.app)))
+    blocks = [INTRODUCTION, "## Commands", _render_index("tallystick", commands)]
+    shared_rows = _find_shared_options(commands)
     blocks += [
         "## Shared options",
         "These options have the same meaning in every command that lists them as shared.",
         render_table(_OPTION_COLUMNS, shared_rows),
     ]
-    blocks += ["## Environment variables", *_render_environment(visible_commands | superseded)]
+    blocks += ["## Environment variables", *_render_environment(commands)]
     blocks.append(EXIT_CODES)
-    for path, command in visible_commands.items():
+    for path, command in commands.items():
         blocks += [f"{'##' if path.count(' ') == 1 else '###'} `{path}`"]
-        blocks += _render_command(path, command, visible_commands, shared_rows)
-    blocks += [
-        "## Superseded commands",
-        "These commands [keep working](compatibility.md#superseded-commands).",
-    ]
-    for name, command in superseded.items():
-        blocks += [f"### `tallystick {name}`", f"**Superseded.** {SUPERSEDED[name]}"]
-        blocks += _render_command(f"tallystick {name}", command, visible_commands, shared_rows)
+        blocks += _render_command(path, command, commands, shared_rows)
     return render_page("Command-line reference", *blocks)
 
 
 def _walk_commands(path: str, group: Command) -> Iterator[tuple[str, Command]]:
     for name, command in sorted(getattr(group, "commands", {}).items()):
-        if command.hidden:
-            continue
         yield f"{path} {name}", command
         yield from _walk_commands(f"{path} {name}", command)
 
@@ -114,21 +102,21 @@ def _help_text(command: Command) -> str:
     return inspect.cleandoc(command.help or "").partition("\f")[0]
 
 
-def _render_index(parent: str, visible_commands: dict[str, Command]) -> str:
+def _render_index(parent: str, commands: dict[str, Command]) -> str:
     rows = [
         (
             render_link(f"`{path.removeprefix('tallystick ')}`", path),
             first_sentence(_help_text(command)),
         )
-        for path, command in visible_commands.items()
+        for path, command in commands.items()
         if path.rpartition(" ")[0] == parent
     ]
     return render_table(("Command", "Summary"), rows)
 
 
-def _render_environment(visible_commands: dict[str, Command]) -> list[str]:
+def _render_environment(commands: dict[str, Command]) -> list[str]:
     by_variable: dict[str, Parameter] = {}
-    for command in visible_commands.values():
+    for command in commands.values():
         for parameter in command.params:
             if parameter.envvar:
                 by_variable.setdefault(parameter.envvar, parameter)
@@ -143,10 +131,9 @@ def _render_environment(visible_commands: dict[str, Command]) -> list[str]:
 
 
 def _list_parameters(command: Command, kind: str) -> list[Parameter]:
-    documented = getattr(command, "documented_params", command.params)
     return [
         parameter
-        for parameter in documented
+        for parameter in command.params
         if parameter.param_type_name == kind and not parameter.hidden
     ]
 
@@ -163,12 +150,12 @@ def _list_option_rows(command: Command) -> list[tuple[str, ...]]:
     ]
 
 
-def _find_shared_options(visible_commands: dict[str, Command]) -> list[tuple[str, ...]]:
+def _find_shared_options(commands: dict[str, Command]) -> list[tuple[str, ...]]:
     """Return the rows that many commands repeat.
 
     An option stays with its command if it is required, or if its name usually means something else.
     """
-    rows = [row for command in visible_commands.values() for row in _list_option_rows(command)]
+    rows = [row for command in commands.values() for row in _list_option_rows(command)]
     uses_by_name = Counter(row[0] for row in rows)
     return sorted(
         row
@@ -180,14 +167,14 @@ def _find_shared_options(visible_commands: dict[str, Command]) -> list[tuple[str
 def _render_command(
     path: str,
     command: Command,
-    visible_commands: dict[str, Command],
+    commands: dict[str, Command],
     shared_rows: list[tuple[str, ...]],
 ) -> list[str]:
     arguments, options = _list_parameters(command, "argument"), _list_option_rows(command)
     shared = ", ".join(row[0].replace(", ", "/") for row in options if row in shared_rows)
     noun = "options" if ", " in shared else "option"
     shared = " and ".join(shared.rsplit(", ", 1))
-    subcommands = _render_index(path, visible_commands)
+    subcommands = _render_index(path, commands)
     usage = [path, "[OPTIONS]"] if options else [path]
     usage.extend(map(_argument_usage, arguments))
     if subcommands:

@@ -53,10 +53,7 @@ Applications may rely on the following:
 
 Any module not listed here is internal and may change in any release, including the modules in
 `tallystick.wallet`, `tallystick.node` and `tallystick.services`. Names that start with an
-underscore are also internal.
-
-If an API was renamed, its [earlier name](../../GLOSSARY.md#earlier-names) still works without
-a warning."""
+underscore are also internal."""
 
 
 Exports = dict[Definition, str]
@@ -103,9 +100,7 @@ def generate() -> str:
 
 
 def find_exports(module: str) -> dict[str, Definition]:
-    """Return a module's public names: its `__all__`, or else its classes and functions. Earlier
-    names are left out.
-    """
+    """Return a module's public names: its `__all__`, or else its classes and functions."""
     definitions = source.load_definitions(module)
     match definitions.get("__all__"):
         case Definition(node=ast.Assign(value=all_value)):
@@ -120,11 +115,7 @@ def find_exports(module: str) -> dict[str, Definition]:
     resolved = {
         name: source.resolve_name(module, name) for name in names if not name.startswith("_")
     }
-    return {
-        name: definition
-        for name, definition in resolved.items()
-        if definition and not (name != definition.name and definition.name in resolved)
-    }
+    return {name: definition for name, definition in resolved.items() if definition}
 
 
 def _build_index_row(name: str, definition: Definition) -> tuple[str, str]:
@@ -151,7 +142,6 @@ def _list_public_members(class_def: Definition, exports: Exports) -> dict[str, D
         if not name.startswith("_")
         and name in DOCUMENTED_MEMBERS.get(class_def.name, members)
         and (name in DOCUMENTED_ATTRIBUTES.get(class_def.name, members) or _is_method(member))
-        and not _is_earlier_name(member, members)
     }
 
 
@@ -279,17 +269,6 @@ def _render_method(class_def: Definition, method: Definition) -> Iterator[str]:
     yield to_markdown(method.docstring)
 
 
-def _is_earlier_name(member: Definition, members: dict[str, Definition]) -> bool:
-    """Return whether a member is defined as `old = new`, or is documented as an earlier name."""
-    match member.node:
-        case ast.Assign(value=ast.Name(name)):
-            return name in members
-        case ast.Assign(value=ast.Call(args=[ast.Attribute(ast.Name("Wallet"), name)])):
-            wallet_members = source.list_members(find_exports("tallystick")["Wallet"])
-            return _is_earlier_name(wallet_members[name], wallet_members)
-    return member.docstring.startswith("Earlier name of")
-
-
 def _find_wrapped_heading(member: Definition) -> str | None:
     """Return the heading of the `Wallet` member whose documentation a blocking member reuses."""
     match member.node:
@@ -316,9 +295,7 @@ def _build_attribute_row(member: Definition) -> tuple[str, str, str]:
 
 
 def _format_signature(definition: Definition, node: Function) -> str:
-    """Format a function's signature without `self`, `cls` and the earlier names of keyword
-    arguments, which the docstring's `Args` section omits.
-    """
+    """Format a function's signature without `self` and `cls`."""
     args = node.args
     positional = [*args.posonlyargs, *args.args]
     defaults = [None] * (len(positional) - len(args.defaults)) + args.defaults
@@ -334,7 +311,6 @@ def _format_signature(definition: Definition, node: Function) -> str:
     parts += [
         _format_parameter(definition, argument, default)
         for argument, default in zip(args.kwonlyargs, args.kw_defaults, strict=True)
-        if "Args:" not in definition.docstring or f" {argument.arg}: " in definition.docstring
     ]
     if args.kwarg:
         parts.append("**" + _format_parameter(definition, args.kwarg, None))

@@ -16,7 +16,7 @@ from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Pending, Received, Rejected, Settled
 from tallystick.wallet.core.tx_builder import parse_id
-from tallystick.wallet.errors import NotTaken, OutcomeUnknown, Untrusted
+from tallystick.wallet.errors import NotAccepted, OutcomeUnknown, Untrusted
 from tallystick.wallet.transport.network_file import NetworkFile
 from tests.pauses import ignore_process_pauses
 from tests.unit.wallet.fake_cluster import SHORT_TIMEOUTS, FakeCluster, make_transfer
@@ -64,7 +64,7 @@ async def test_rejection_of_forged_copy_is_not_trusted_as_outcome(
     # Trusting this receipt would report the payment as unpaid, while the payer's own transaction
     # may still settle.
     with pytest.raises(Untrusted, match="did not consume the id"):
-        await wallet.resolve(wallet.account, "INV-1", digest)
+        await wallet.fetch_outcome(wallet.account, "INV-1", digest)
 
 
 async def test_rejected_duplicate_is_not_reported_as_original_outcome(
@@ -74,9 +74,9 @@ async def test_rejected_duplicate_is_not_reported_as_original_outcome(
     duplicate = await wallet.pay(fake_cluster.creditor, "4.00", "USD", id="INV-1", wait="received")
     fake_cluster.ledger.add_block([fake_cluster.submitted[0]], RejectReason.ID_TAKEN)
     with pytest.raises(Untrusted, match="did not consume the id"):
-        await wallet.resolve(wallet.account, "INV-1")
+        await wallet.fetch_outcome(wallet.account, "INV-1")
     # It is the correct outcome for that specific digest.
-    outcome = await wallet.resolve(wallet.account, "INV-1", duplicate.reference.digest)
+    outcome = await wallet.fetch_outcome(wallet.account, "INV-1", duplicate.reference.digest)
     assert isinstance(outcome, Rejected)
 
 
@@ -91,7 +91,7 @@ async def test_receipt_of_forged_copy_does_not_hide_settled_payment(
     forged_ledger.add_block([_sign_with_foreign_key(fake_cluster, raw)], RejectReason.WRONG_KEYS)
     malicious.ledger = forged_ledger
     settle_all(honest, [raw])
-    assert isinstance(await wallet.resolve(wallet.account, "INV-1"), Settled)
+    assert isinstance(await wallet.fetch_outcome(wallet.account, "INV-1"), Settled)
 
 
 async def test_pending_status_without_body_id_resolves_as_pending(
@@ -108,7 +108,7 @@ async def test_pending_status_without_body_id_resolves_as_pending(
 
     monkeypatch.setattr(FakeNode, "_handle_not_found", respond_pending)
     wallet = await fake_cluster.start(reply_received)
-    outcome = await wallet.resolve(wallet.account, "INV-1")
+    outcome = await wallet.fetch_outcome(wallet.account, "INV-1")
     assert isinstance(outcome, Pending)
     assert (outcome.state, outcome.reference.id) == ("received", parse_id("INV-1"))
 
@@ -118,7 +118,7 @@ def _with_duplicate_endpoint(fake_cluster: FakeCluster, wallet: Wallet) -> Walle
     first, *others = wallet.network.endpoints
     endpoints = (first, msgspec.structs.replace(first, name="again"), *others)
     file = NetworkFile("small", fake_cluster.network.genesis, endpoints)
-    copy = Wallet(file, wallet.signer, patience=SHORT_TIMEOUTS, now_ms=lambda: fake_cluster.now_ms)
+    copy = Wallet(file, wallet.signer, timeouts=SHORT_TIMEOUTS, now_ms=lambda: fake_cluster.now_ms)
     copy.checker._member_pins = wallet.checker._member_pins
     fake_cluster.wallets.append(copy)
     return copy
@@ -133,7 +133,7 @@ async def test_duplicate_endpoint_counts_as_one_refusal(fake_cluster: FakeCluste
     refused_wallet = _with_duplicate_endpoint(
         fake_cluster, await fake_cluster.start(*[refuse_with(RejectReason.BAD_SIGNATURE)] * 2)
     )
-    with pytest.raises(NotTaken):
+    with pytest.raises(NotAccepted):
         await refused_wallet.pay(fake_cluster.creditor, "4.00", "USD")
 
 
@@ -220,7 +220,7 @@ async def test_bulk_refusal_for_wrong_keys_does_not_penalize_nodes(
     valid, stale = (wallet.sign(make_transfer(wallet, fake_cluster, number)) for number in range(2))
     outcomes = await wallet.submit_many([valid, stale])
     assert isinstance(outcomes[0], Settled)
-    assert isinstance(outcomes[1], NotTaken)
+    assert isinstance(outcomes[1], NotAccepted)
     assert outcomes[1].reason is RejectReason.WRONG_KEYS
     assert [endpoint.failures for endpoint in wallet.endpoints.all] == [0, 0]
     assert fake_cluster.submitted.count(stale.raw) == 2, "asked no more often than two voices need"

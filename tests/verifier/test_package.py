@@ -416,7 +416,7 @@ const customer = await open("tallystick-demo", { as: "bank-a", account, token })
 const told = (call) => call.then((each) => [each.status, each.reason, each.before], (error) => error instanceof OutcomeUnknown ? "unknown" : `${error}`);
 const held = await customer.payRequest(text, null, { mayWait: true });
 console.log(JSON.stringify({
-  first: await told(Promise.resolve(held)),
+  first: await told(Promise.fetch_outcome(held)),
   repeated: await told(customer.payRequest(text, null, { mayWait: true })),
   withoutConsent: await told(customer.payRequest(text)),
   impatient: await told(customer.waitForOutcome(held, { timeoutMs: 0 })),
@@ -431,9 +431,9 @@ console.log(JSON.stringify({
 
 def test_request_is_not_paid_again_while_held(app: Path, network: RunningNetwork) -> None:
     (app / "held.js").write_text(HELD_REQUEST_SCRIPT)
-    limit = {"asset": "USD", "tier": 2, "one_payment": "10.00", "people_decide": "500.00"}
+    limit = {"asset": "USD", "tier": 2, "one_payment": "10.00", "review_limit": "500.00"}
     with network.blocking_wallet("central-bank") as governor:
-        assert governor.change({"limit": [limit]})
+        assert governor.apply_change({"limit": [limit]})
     account = network.open_account("bank-a", network.signer("bank-a"), tier=2)
     network.fund(account, "100.00")
     with network.blocking_wallet("bank-b") as shop:

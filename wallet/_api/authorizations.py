@@ -92,7 +92,6 @@ class AuthorizationsMixin(InstructionsMixin):
             Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        await self._require_instruction_support("An authorization")
         await self._ensure_asset_known(asset)
         payee = parse_account_id(creditor)
         now_ms = self._reference_time_ms()
@@ -206,7 +205,6 @@ class AuthorizationsMixin(InstructionsMixin):
             Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        await self._require_instruction_support("An authorization")
         target = (
             _parse_authorization_text(authorization)
             if isinstance(authorization, str)
@@ -280,7 +278,6 @@ class AuthorizationsMixin(InstructionsMixin):
         self, authorization: Authorized, payment_id: PaymentId | str | None, timeout_s: float | None
     ) -> PendingKey:
         """Identify the authorization that a capture or void applies to."""
-        await self._require_instruction_support("An authorization")
         if isinstance(authorization, str):
             key_or_request = _parse_authorization_text(authorization)
             if isinstance(key_or_request, PendingKey):

@@ -29,7 +29,7 @@ from tallystick.wallet.argument_checks import (
     parse_account_id,
     parse_or_generate_id,
 )
-from tallystick.wallet.core.bank_changes import ASSET_RECORD, BANK_SIGNED_ACTIONS, LEVEL
+from tallystick.wallet.core.bank_changes import ASSET_RECORD, BANK_SIGNED_ACTIONS
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.tx_builder import build_envelope, validate_account_keys
 from tallystick.wallet.errors import NotSent
@@ -106,7 +106,7 @@ class BankChangesMixin(SubmissionMixin):
             The unsigned transaction.
 
         Raises:
-            NotSent: An argument is invalid, or the network's protocol level is too low.
+            NotSent: An argument is invalid.
             Unreachable: No node responded.
         """
         entries = await self._fetch_bank_entries()
@@ -366,8 +366,7 @@ class BankChangesMixin(SubmissionMixin):
         return await self._sign_and_send(draft, timeout_s, has_explicit_id=payment_id is not None)
 
     async def _fetch_bank_entries(self) -> tuple[BankEntry, ...]:
-        """Return the entries of the proven `banks` record. Raises `NotSent` below `LEVEL`."""
-        await self._require_instruction_support("Changing a bank or an asset", LEVEL)
+        """Return the entries of the proven `banks` record."""
         return decode_banks((await self._fetch_record("banks")).value)
 
     def _resolve_bank(self, name_or_id: str | int, entries: Sequence[BankEntry]) -> ParticipantId:

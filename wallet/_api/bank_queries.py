@@ -9,8 +9,6 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.wallet._api.base import WalletBase
 from tallystick.wallet.errors import Denied, NotFound, Unreachable, WalletError
 
-BANKS_LEVEL: Final = 7
-"""The first protocol level at which banks can be admitted."""
 ACCOUNT_LOOKUPS_MAX: Final = 64
 """How many admitted banks are searched for the signer's key. With more, `account` is required."""
 
@@ -53,8 +51,7 @@ class BankQueriesMixin(WalletBase):
     async def _check_network(self) -> None:
         """Check the nodes' network, and find out whether the wallet belongs to an admitted bank."""
         await self.reader.greet()
-        if self.reader.greeted_level >= BANKS_LEVEL:
-            await self._identify_admitted_bank()
+        await self._identify_admitted_bank()
 
     async def _identify_admitted_bank(self) -> None:
         """Learn the banks, and default to the root account of the admitted bank that has the key.

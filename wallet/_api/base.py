@@ -6,7 +6,6 @@ calls in the other direction are declared here as abstract methods.
 
 from abc import abstractmethod
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import TypeAlias, TypeVar
 
 from tallystick.common.bounded_cache import BoundedCache
@@ -21,8 +20,6 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import is_valid_code
 from tallystick.network.wire.transactions import Transaction
 from tallystick.wallet.argument_checks import consume_new_id, convert_refusals
-from tallystick.wallet.core import instruction_builder as build
-from tallystick.wallet.core import queue_builder
 from tallystick.wallet.core.approvals import Signer
 from tallystick.wallet.core.authorization import Authorization
 from tallystick.wallet.core.held_error import Held
@@ -34,7 +31,6 @@ from tallystick.wallet.errors import (
     Archived,
     BadFile,
     Closed,
-    Denied,
     NotFound,
     NotSent,
     Unreachable,
@@ -45,11 +41,11 @@ from tallystick.wallet.reads.bank_lookup import BankLookup
 from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.submission.bulk import BulkWait
 from tallystick.wallet.submission.idempotency import IdempotencyCheck
+from tallystick.wallet.submission.level_guard import LevelGuard
 from tallystick.wallet.submission.merged_requests import SubmissionMerger
 from tallystick.wallet.submission.used_ids import UsedIds
-from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, HttpAnswer
+from tallystick.wallet.transport.endpoints import Endpoints
 from tallystick.wallet.transport.network_file import NetworkFile
-from tallystick.wallet.transport.responses import StatusAnswer, read_json
 from tallystick.wallet.verification.payee_credentials import Badges
 from tallystick.wallet.verification.response_checks import Checker
 
@@ -77,6 +73,7 @@ class WalletBase:
     _bank_lookup: BankLookup
     used_ids: UsedIds
     _idempotency_check: IdempotencyCheck
+    _level_guard: LevelGuard
     _merger: SubmissionMerger
     _recent_requests: BoundedCache[bytes, PaymentRequest]
     """The requests of recent payments, by payment id. An approval shows one, and ends with it."""
@@ -88,8 +85,6 @@ class WalletBase:
     """Where the wallet looked for the signer's key, or why it could not."""
     _account_search_outage: Unreachable | None = None
     """The error of the last search for the signer's key, if too few nodes responded."""
-    _reported_level = 0
-    """A protocol level that a node has reported. The level never decreases."""
 
     @property
     def account(self) -> AccountId:
@@ -164,35 +159,8 @@ class WalletBase:
         except WalletError:
             self.terms = self.terms.with_assets([asset])
 
-    async def _require_instruction_support(self, feature: str, level: int = build.LEVEL) -> None:
-        """Raise `NotSent` if every responding node reports a protocol level below `level`.
-
-        One node's word for a sufficient level is enough, because validators check it again.
-        """
-        self._check_open()
-        levels: list[int] = []
-
-        def read_level(_: Endpoint, response: HttpAnswer) -> None:
-            node_level = read_json(response, StatusAnswer).level
-            levels.append(node_level)
-            if node_level < level:
-                raise NotFound("another node may already have reached the level")
-
-        if self._reported_level >= level:
-            return
-        with suppress(NotFound, Denied, Unreachable):
-            await self.reader.first("/v1/status", read_level)
-            self._reported_level = max(self._reported_level, *levels)
-        if levels and self._reported_level < level:
-            detail = (
-                f"{feature} requires protocol level {level}, but the network is at level "
-                f"{max(levels)}. Nothing was signed."
-            )
-            raise NotSent(RejectReason.NOT_AT_THIS_LEVEL, detail)
-
-    async def _require_asset(self, feature: str, asset: str) -> None:
+    async def _require_asset(self, asset: str) -> None:
         """Raise `NotSent` for an unknown asset, whose record would look like an empty one."""
-        await self._require_instruction_support(feature, queue_builder.LEVEL)
         await self._ensure_asset_known(asset)
         with convert_refusals():
             self.terms.known_asset(asset)

@@ -42,7 +42,7 @@ class CalendarsMixin(GovernanceMixin):
             Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
-        await self._require_asset("A calendar", asset)
+        await self._require_asset(asset)
         return decode_calendar(await self.state_record(f"calendar/{asset}"), asset)
 
     async def plan_calendar(

@@ -90,7 +90,7 @@ class ControlQueriesMixin(GovernanceMixin):
             bank,
             {(limit_set.asset, limit_set.tier, limit_set.holder) for limit_set in limit_sets},
         )
-        return PlannedChange(change, await self._describe_change(change, state, {}))
+        return self._describe_plan(change, state, entries=())
 
     async def replay_change(self, planned: PlannedChange, *, days: int = 30) -> LimitReplay:
         """Report which past payments a change of limits would have treated differently.

@@ -258,7 +258,6 @@ class DealsMixin(InstructionsMixin):
             payers = " and ".join(payer.hex() for payer in deal.payers)
             detail = f"account {self.account.hex()} does not pay in this deal; {payers} do"
             raise NotSent(RejectReason.BAD_FIELD, detail)
-        await self._require_instruction_support("A deal")
         for asset in {leg.asset for leg in deal.legs}:
             await self._ensure_asset_known(asset)
         to_wire_legs(deal, self.terms)

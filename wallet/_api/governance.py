@@ -8,11 +8,10 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from tallystick.network.proofs.control_records import NO_POLICY, POLICY_RECORD, StoredLimitSet
 from tallystick.network.proofs.governance_records import (
-    GOVERNOR,
     LIMIT_AUTHOR,
     OUTGOING_AUTHOR,
     ROLE,
@@ -40,19 +39,17 @@ from tallystick.wallet.core import account_record, control_builder, two_approval
 from tallystick.wallet.core.account_record import AccountRecord
 from tallystick.wallet.core.change_description import (
     GovernanceState,
-    NamedKeys,
     NameFormatter,
     SetKey,
     describe_change,
 )
 from tallystick.wallet.core.change_file import FILE_BYTES_MAX, Entry, parse_entries, read_entries
 from tallystick.wallet.core.change_plan import (
-    LEVEL_4_ROLES,
-    SCORE_FIELDS,
+    POLICY_ROLES,
     ChangePlanner,
     check_tiers_stay_private,
     find_required_signer,
-    needs_level_4,
+    needs_policy_change,
 )
 from tallystick.wallet.core.outcomes import Outcome, Settled
 from tallystick.wallet.core.role_keys import collect_named_keys
@@ -63,11 +60,6 @@ from tallystick.wallet.reads.controls import read_controls
 from tallystick.wallet.reads.protocol_level import wait_for_lagging_nodes
 from tallystick.wallet.submission.retry import Wait
 from tallystick.wallet.transport.network_file import read_size_limited_file
-
-CONTROLS_LEVEL: Final = 4
-"""The protocol level that adds limit rows."""
-ROLE_KEYS_LEVEL: Final = 8
-"""The protocol level from which a role assignment can name its holder's keys."""
 
 ChangeSource = Path | str | Mapping[str, Any]
 """The path of a change file, or its content as a mapping, such as {"limit": [{"asset": "USD",
@@ -130,13 +122,8 @@ class GovernanceMixin(SubmissionMixin):
             await self.learn_banks()
         with convert_refusals():
             accounts = ChangePlanner(self.banks, self.terms, entries).list_accounts()
-        await self._require_governance_level()
-        names_keys = any("keys" in entry.values for entry in entries)
-        if names_keys and (await self.level()).level < ROLE_KEYS_LEVEL:
-            detail = f"Naming a role holder's keys requires protocol level {ROLE_KEYS_LEVEL}."
-            raise NotSent(RejectReason.NOT_AT_THIS_LEVEL, detail)
         await self.learn_assets()
-        if await self._needs_policy_change(entries):
+        if any(map(needs_policy_change, entries)):
             return await self._plan_policy_change(
                 entries, accounts, parse_or_generate_id(id), seconds_to_ms(valid_for_s)
             )
@@ -154,7 +141,7 @@ class GovernanceMixin(SubmissionMixin):
                 now_ms=self._reference_time_ms(),
                 valid_for_ms=seconds_to_ms(valid_for_s),
             )
-        return await self._describe_plan(transaction, state, entries)
+        return self._describe_plan(transaction, state, entries)
 
     async def apply_change(
         self,
@@ -203,8 +190,6 @@ class GovernanceMixin(SubmissionMixin):
         return await self._sign_and_send(
             change.transaction, timeout_s, has_explicit_id=id is not None, wait=wait
         )
-
-    change = apply_change
 
     async def check_endorsement(self, transaction: Transaction) -> None:
         """Check that a limit change, seizure or business day extension has been endorsed, if the
@@ -267,14 +252,10 @@ class GovernanceMixin(SubmissionMixin):
         signature_count = len(transaction.witnesses) or sender.threshold
         if signature_count < 2:
             return True
-        level = (await self.level()).level
-        if level < two_approvals.LEVEL:
-            return False
         signing_keys = [witness.key for witness in transaction.witnesses] or sender.keys
         return not await two_approvals.can_keys_approve_alone(
             transaction,
             signing_keys,
-            level=level,
             is_root=sender.serial == 0,
             founding_governor=self.terms.root_account(self.network.genesis.governor),
             read_record=self._fetch_record,
@@ -332,15 +313,6 @@ class GovernanceMixin(SubmissionMixin):
             transaction, timeout_s, has_explicit_id=id is not None, wait=wait, on_signed=keep
         )
 
-    async def _require_governance_level(self) -> None:
-        """Raise `NotSent` if the protocol level does not support governance changes yet.
-
-        The level is inferred from the format of the `members` record, which every release serves.
-        """
-        members_record = (await self._fetch_record("members")).value or b""
-        if members_record[1:2] == b"\x01":
-            raise NotSent(RejectReason.NOT_AT_THIS_LEVEL)
-
     async def _find_required_endorser(self, transaction: Transaction) -> bytes | None:
         """Return the account that must endorse a transaction, or None if none is required."""
         if isinstance(transaction, Seize | ExtendDay):
@@ -371,24 +343,6 @@ class GovernanceMixin(SubmissionMixin):
             return isinstance(await self.reader.resolve(AccountId(endorser), digest, None), Settled)
         except (NotFound, Archived):  # an endorsement expires before its block can be pruned
             return False
-
-    async def _needs_policy_change(self, entries: Sequence[Entry]) -> bool:
-        """Return whether a change file is planned as a `ChangePolicy`. Raise `NotSent` if the file
-        requires that, but the protocol level is too low.
-        """
-        level_4_entry = next(filter(needs_level_4, entries), None)
-        has_score_fields = any(SCORE_FIELDS & entry.values.keys() for entry in entries)
-        if level_4_entry is None and not has_score_fields:
-            return False
-        level = (await self.level()).level
-        if level_4_entry is not None and level < CONTROLS_LEVEL:
-            line_prefix = f"line {level_4_entry.lines['']}: " if level_4_entry.lines else ""
-            raise NotSent(
-                RejectReason.NOT_AT_THIS_LEVEL,
-                f"{line_prefix}this [[{level_4_entry.table}]] requires protocol level "
-                f"{CONTROLS_LEVEL}, but the network is at level {level}",
-            )
-        return level >= CONTROLS_LEVEL
 
     async def _plan_policy_change(
         self,
@@ -427,39 +381,22 @@ class GovernanceMixin(SubmissionMixin):
                 now_ms=self._reference_time_ms(),
                 valid_for_ms=valid_for_ms,
             )
-        return await self._describe_plan(transaction, state, entries)
+        return self._describe_plan(transaction, state, entries)
 
-    async def _describe_plan(
+    def _describe_plan(
         self, change: Change | ChangePolicy, state: GovernanceState, entries: Sequence[Entry]
     ) -> PlannedChange:
         named_keys = collect_named_keys(entries)
-        sentences = await self._describe_change(change, state, named_keys)
+        names = NameFormatter(self.network.genesis, self.banks)
+        sentences = tuple(describe_change(change, self.terms, names, state, named_keys=named_keys))
         return PlannedChange(change, sentences, tuple(named_keys))
-
-    async def _describe_change(
-        self,
-        change: Change | ChangePolicy,
-        state: GovernanceState,
-        named_keys: dict[str, NamedKeys],
-    ) -> tuple[str, ...]:
-        """Describe a change to its signers, with the warnings that apply at the current level."""
-        assigns_governor = any(role.role == GOVERNOR for role in change.roles)
-        description = describe_change(
-            change,
-            self.terms,
-            NameFormatter(self.network.genesis, self.banks),
-            state,
-            named_keys=named_keys,
-            warns_of_host=assigns_governor and (await self.level()).level < ROLE_KEYS_LEVEL,
-        )
-        return tuple(description)
 
     async def _fetch_policy_state(
         self, accounts: set[AccountId], bank: int | None, keys: set[SetKey]
     ) -> GovernanceState:
         """Fetch the state with the roles and limit sets of a bank, or of the network for None."""
         if bank is None:
-            state = await self._fetch_governance_state(accounts, "role", (*ROLES, *LEVEL_4_ROLES))
+            state = await self._fetch_governance_state(accounts, "role", (*ROLES, *POLICY_ROLES))
             key_prefix = "limits"
         else:
             state = await self._fetch_governance_state(

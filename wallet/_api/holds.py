@@ -175,8 +175,6 @@ class HoldsMixin(InstructionsMixin):
             held_payments.extend(payment for payment in payments if payment is not None)
         return held_payments
 
-    waiting = held_payments
-
     async def _verify_held_payment(self, case: CaseAnswer) -> WaitingPayment | None:
         """Verify one held payment from the books service's list against a node's receipt, and
         return it.
@@ -393,20 +391,6 @@ class HoldsMixin(InstructionsMixin):
             )
         return await self._sign_and_send(draft, timeout_s, has_explicit_id=id is not None)
 
-    async def appoint(
-        self,
-        deciders: Sequence[AccountId | str],
-        two_above: Mapping[str, Decimal | str] | None = None,
-        *,
-        id: PaymentId | str | None = None,  # noqa: A002
-        valid_for_s: int | None = None,
-        timeout_s: float | None = None,
-    ) -> Outcome:
-        """Earlier name of `set_reviewers`, with its earlier parameter names."""
-        return await self.set_reviewers(
-            deciders, two_above, id=id, valid_for_s=valid_for_s, timeout_s=timeout_s
-        )
-
     async def attest(
         self,
         payment: TxDigest | bytes | str,
@@ -490,10 +474,6 @@ class HoldsMixin(InstructionsMixin):
         await self.learn_assets()
         usage = await read_usage(self.reader, self.terms, account_id)
         return compute_limits(account_id, record, rules, self.terms, usage)
-
-    # Earlier names, kept for compatibility
-    end_of = wait_for_outcome
-    let_go = release
 
     async def _submit_hold_decision(
         self,

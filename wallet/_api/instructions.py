@@ -78,7 +78,6 @@ class InstructionsMixin(SubmissionMixin):
             Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        await self._require_instruction_support("A split payment")
         return await self._send_split_payment(split, asset, id, review_until, timeout_s=timeout_s)
 
     async def redeem(
@@ -109,7 +108,6 @@ class InstructionsMixin(SubmissionMixin):
             Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        await self._require_instruction_support("A redemption")
         await self._ensure_asset_known(asset)
         draft = build.build_redeem_transaction(
             self.terms,

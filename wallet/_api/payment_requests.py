@@ -209,8 +209,6 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         self.books.orders.add(payment_request)
         return payment_request
 
-    expect = register_request
-
     def read_request(self, request: PaymentRequest | str) -> PaymentRequest:
         """Parse a payment request and verify it offline.
 
@@ -286,11 +284,8 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         self._parse_and_check_request(payment_request)
         await self.badges.check(payment_request.badge, timeout_s)
         if isinstance(payment_request, PaymentRequest2) and payment_request.split:
-            await self._require_instruction_support("A split payment")
             await check_split_signer(self.endpoints, self.checker, payment_request, timeout_s)
         return payment_request
-
-    confirm_request = verify_request  # The earlier name, kept for compatibility.
 
     def _parse_and_check_request(
         self, request: PaymentRequest | str
@@ -315,7 +310,6 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         allow_hold: bool = False,
         review_until: datetime | timedelta | None = None,
         again: bool = False,
-        may_wait: bool = False,
     ) -> Outcome:
         """Verify a payment request and pay it. The request is paid at most once, even if the call
         is repeated later or from another process.
@@ -357,7 +351,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
 
         payment_request = PaymentRequest.read(request) if isinstance(request, str) else request
         is_manual = payment_request.capture == "manual"
-        allow_hold = allow_hold or may_wait or review_until is not None or is_manual
+        allow_hold = allow_hold or review_until is not None or is_manual
         try:
             return await pay_request(
                 cast("PayingWallet", self),
@@ -386,8 +380,6 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         timeout_s: float | None = None,
         allow_hold: bool = False,
         leg: int | None = None,
-        may_wait: bool = False,
-        name: str = "",
     ) -> Outcome:
         """Refund a received payment in full or in part.
 
@@ -444,10 +436,10 @@ class PaymentRequestsMixin(AuthorizationsMixin):
             cast("PayingWallet", self),
             payment,
             amount,
-            idempotency_key or name,
+            idempotency_key,
             payment_request,
             timeout_s,
-            allow_hold or may_wait,
+            allow_hold,
             leg,
         )
 
@@ -549,13 +541,6 @@ class PaymentRequestsMixin(AuthorizationsMixin):
             raise NotSent(RejectReason.BAD_FIELD, detail)
         return parsed
 
-    async def _check_payable(self, capture: str, split: Split | None) -> None:
-        """Raise `NotSent` if the network's protocol level is too low to pay such a request."""
-        if capture == "manual" or split is not None:
-            await self._require_instruction_support(
-                "Manual capture" if split is None else "A split"
-            )
-
     def sign_payee_credential(
         self,
         account: AccountId | str,
@@ -608,8 +593,6 @@ class PaymentRequestsMixin(AuthorizationsMixin):
             if existing_credential is None:
                 return credential
             return merge_credential_signatures(existing_credential, credential)
-
-    sign_badge = sign_payee_credential
 
     def _sign_own_credential(self, until_s: int) -> PayeeCredential:
         """Sign a payee credential that names the bank itself as the owner of its root account, so

@@ -100,8 +100,6 @@ class QueriesMixin(BankQueriesMixin):
         """
         return await self._read_named_record(name, for_file=True)
 
-    record = state_record
-
     async def _fetch_record(self, name: str) -> ProvenRecord:
         """Like `state_record`, for a record that stays in the wallet. It needs fewer signatures."""
         if type(self).state_record is not QueriesMixin.state_record:  # a subclass supplies records
@@ -288,9 +286,7 @@ class QueriesMixin(BankQueriesMixin):
         """
         self._check_open()
         account_id = self.account if account is None else parse_account_id(account)
-        await self.books.keep_proofs(account_id, period)
-
-    keep_proofs = enable_statement_proofs
+        await self.books.enable_statement_proofs(account_id, period)
 
     def incoming(
         self,
@@ -491,8 +487,6 @@ class QueriesMixin(BankQueriesMixin):
             self.now_ms(),
             failure_reasons,
         )
-
-    ready = collect_readiness
 
     async def _fetch_current_validators(self) -> MemberSet:
         """Return the certified validator set of the current epoch."""

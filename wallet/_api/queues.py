@@ -1,4 +1,4 @@
-"""`Wallet` methods for a bank's queued payments (protocol level 6).
+"""`Wallet` methods for a bank's queued payments.
 
     outcome = await bank.queue_payment(other_bank, "2500000.00", "USD", id="mm-17")
     if isinstance(outcome, Interim):                    # queued
@@ -32,7 +32,7 @@ from tallystick.wallet.core.instruction_builder import (
 )
 from tallystick.wallet.core.outcomes import Interim, Outcome, Reference, get_instruction
 from tallystick.wallet.core.payment_queue import PaymentQueue, QueuedPayment, decode_queue
-from tallystick.wallet.core.queue_builder import LEVEL, QUEUED_FOR_MS, PriorityName, parse_priority
+from tallystick.wallet.core.queue_builder import QUEUED_FOR_MS, PriorityName, parse_priority
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import NotSent
 from tallystick.wallet.submission.retry import Wait
@@ -60,7 +60,6 @@ class QueuesMixin(InstructionsMixin):
         wait: Wait = "ordered",
         timeout_s: float | None = None,
         keep: Callable[[Signed], None] | None = None,
-        may_wait: bool = False,
     ) -> Outcome:
         """Pay immediately if possible, or else place the payment in the bank's queue.
 
@@ -100,7 +99,6 @@ class QueuesMixin(InstructionsMixin):
             Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        await self._require_instruction_support("A queued payment", LEVEL)
         await self._ensure_asset_known(asset)
         now_ms = self._reference_time_ms()
         earliest_ms = 0 if earliest is None else to_deadline_ms(earliest, now_ms)
@@ -114,7 +112,7 @@ class QueuesMixin(InstructionsMixin):
         options: int = InstructionOption.MAY_QUEUE
         if for_customer:
             options |= InstructionOption.FOR_CUSTOMER
-        if allow_hold or may_wait:
+        if allow_hold:
             options |= InstructionOption.MAY_HOLD
         draft = instruction_builder.build_instruction(
             self.terms,
@@ -150,7 +148,7 @@ class QueuesMixin(InstructionsMixin):
             Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
-        await self._require_asset("A queue", asset)
+        await self._require_asset(asset)
         if bank is None:
             bank = (await self.balance()).participant
         record = await self.state_record(f"queue/{bank}/{asset}")

@@ -7,7 +7,6 @@ A recalled payment's funds return to the payer's account, where the order covers
 """
 
 import asyncio
-from typing import Final
 
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
@@ -21,8 +20,6 @@ from tallystick.wallet.core import instruction_builder
 from tallystick.wallet.core.instruction_builder import PendingKey
 from tallystick.wallet.core.outcomes import Interim, Outcome, Reference
 from tallystick.wallet.errors import NotSent
-
-RECALL_LEVEL: Final = 7
 
 
 class ReservedFundsMixin(SubmissionMixin):
@@ -100,7 +97,6 @@ class ReservedFundsMixin(SubmissionMixin):
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
-        await self._require_instruction_support("recalling a payment", RECALL_LEVEL)
         draft = instruction_builder.build_resolve_transaction(
             self.terms,
             _build_pending_key(payment),

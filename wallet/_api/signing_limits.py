@@ -27,16 +27,13 @@ from tallystick.wallet.argument_checks import (
 )
 from tallystick.wallet.core.outcomes import Reference, get_instruction
 from tallystick.wallet.core.signing_limits import (
-    CANCELLATION_LEVEL,
-    LEVEL,
-    SIGNERS_LEVEL,
     LimitAmounts,
     SigningAllowance,
     build_allowance,
     parse_signing_limits,
 )
 from tallystick.wallet.core.tx_builder import build_envelope
-from tallystick.wallet.errors import NotAccepted, NotFound, NotSent
+from tallystick.wallet.errors import NotFound, NotSent
 
 
 class SigningLimitsMixin(QueriesMixin):
@@ -64,11 +61,9 @@ class SigningLimitsMixin(QueriesMixin):
             The unsigned transaction.
 
         Raises:
-            NotSent: An argument is invalid, the account's threshold is 1, or the network's protocol
-                level is too low.
+            NotSent: An argument is invalid, or the account's threshold is 1.
             Unreachable: No node responded.
         """
-        await self._require_instruction_support("A signing limit", LEVEL)
         for asset in limits:
             await self._ensure_asset_known(asset)
         with convert_refusals():
@@ -132,11 +127,9 @@ class SigningLimitsMixin(QueriesMixin):
             The unsigned transaction.
 
         Raises:
-            NotSent: A key is not the account's, its threshold is 1, or the network's protocol level
-                is below 9.
+            NotSent: A key is not the account's, or its threshold is 1.
             Unreachable: No node responded.
         """
-        await self._require_instruction_support("Naming the keys of a signing limit", SIGNERS_LEVEL)
         account, named_keys = await self.balance(), set(keys)
         if account.threshold == 1 or not named_keys <= set(account.keys):
             raise NotSent(
@@ -182,7 +175,7 @@ class SigningLimitsMixin(QueriesMixin):
 
         Returns:
             The account's signature threshold, or 1 for a debit within the account's signing limits.
-            From protocol level 8, cancelling a held or queued payment also needs only 1 signature.
+            Cancelling a held or queued payment also needs only 1 signature.
 
         Raises:
             NotFound: The sending account does not exist.
@@ -212,8 +205,6 @@ class SigningLimitsMixin(QueriesMixin):
         account_id = AccountId(transaction.account)
         if await self._fetch_signing_limits(account_id) is None:
             return False
-        if (await self.level()).level < CANCELLATION_LEVEL:
-            return False
         if not isinstance(transaction, Resolve):
             return True
         payment_id, digest = PaymentId(transaction.payment_id), TxDigest(transaction.payment)
@@ -231,10 +222,5 @@ class SigningLimitsMixin(QueriesMixin):
     async def _fetch_signing_limits(
         self, account_id: AccountId, record_type: str = "signing-limits"
     ) -> bytes | None:
-        """Return an account's record, or None if it has none or the nodes predate the record."""
-        try:
-            return (await self._fetch_record(f"{record_type}/{account_id.hex()}")).value
-        except NotAccepted as error:
-            if error.reason is not RejectReason.BAD_REQUEST:
-                raise
-            return None
+        """Return an account's record, or None if it has none."""
+        return (await self._fetch_record(f"{record_type}/{account_id.hex()}")).value

@@ -194,8 +194,6 @@ class SubmissionMixin(SigningLimitsMixin):
         outcome = await self.send(signed, wait=wait, timeout_s=timeout_s)
         return await self.find_original_outcome(transaction, outcome)
 
-    send_unless_paid = send_idempotent
-
     async def find_retry_id(self, reference: str, timeout_s: float | None = None) -> str:
         """Return the id under which to retry a rejected or expired payment.
 
@@ -297,6 +295,7 @@ class SubmissionMixin(SigningLimitsMixin):
             choices = ", ".join(get_args(Wait))
             detail = f"wait must be one of {choices}, not {wait!r}; nothing was sent"
             raise NotSent(RejectReason.BAD_REQUEST, detail)
+        await self._level_guard.check(signed, timeout_s, is_fresh=height_before is None)
         if self.prepares_approvals:
             outcome = await self._redirect_to_approval(signed, timeout_s)
             if outcome is not None:
@@ -367,8 +366,6 @@ class SubmissionMixin(SigningLimitsMixin):
         receipt = require_present(rejection.receipt, "a proven outcome has no receipt")
         return await self.find_original_outcome(decode(receipt.transaction), rejection)
 
-    outcome_beside = fetch_duplicate_outcome
-
     async def find_original_outcome(self, transaction: Transaction, outcome: T) -> T | FinalOutcome:
         """Return the original payment's outcome if a transaction was rejected only because it
         repeated that payment under the same id (reason ID_TAKEN).
@@ -393,5 +390,3 @@ class SubmissionMixin(SigningLimitsMixin):
             return outcome
         original_outcome = await self._idempotency_check.resolve_id_taken(transaction)
         return outcome if original_outcome is None else original_outcome
-
-    first_outcome = find_original_outcome

@@ -20,9 +20,6 @@ from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.wallet.core.change_description import NameFormatter, format_grouped_amount
 from tallystick.wallet.core.tx_builder import Terms
 
-LEVEL: Final = 7
-"""The protocol level that adds `ChangeBank` and `ChangeAsset`."""
-
 BANK_SIGNED_ACTIONS: Final = frozenset(
     (BankAction.OBJECT, BankAction.WITHDRAW_OBJECTION, BankAction.APPOINT_ENDORSER)
 )

@@ -130,10 +130,6 @@ class NameFormatter:
         name = self._bank_names.get(number)
         return f"{name} (participant {number})" if name else f"participant {number}"
 
-    def is_root_account(self, account: bytes) -> bool:
-        """Return whether an account is the root account of a known bank."""
-        return account in self._root_account_names
-
     def short_name(self, account: bytes) -> str:
         """Return the bank's name for a root account, or an abbreviated hex id for any other
         account.
@@ -191,13 +187,11 @@ def describe_change(
     state: GovernanceState | None = None,
     *,
     named_keys: Mapping[str, NamedKeys] = MappingProxyType({}),
-    warns_of_host: bool = True,
 ) -> Iterator[str]:
     """Yield one sentence for each asset, limit, tier and role in a governance change. If the
     current state is given, also mention the values that are replaced.
 
-    The transaction contains only a hash of the `named_keys`, which are given by role. Turn off
-    `warns_of_host` if it is too late or unnecessary to warn that a bank can take the governor role.
+    The transaction contains only a hash of the `named_keys`, which are given by role.
     """
     limit_sets = change.limit_sets if isinstance(change, ChangePolicy) else ()
     for_bank = isinstance(change, ChangePolicy) and change.for_bank
@@ -220,7 +214,7 @@ def describe_change(
             f"{holder} moves to tier {tier.tier}, whose limits apply immediately."
             f"{current_tier_note}"
         )
-    yield from _describe_roles(change, for_bank, names, state, named_keys, warns_of_host)
+    yield from _describe_roles(change, for_bank, names, state, named_keys)
     if digest := get_published_digest(change):
         yield (
             f"The participant directory with the fingerprint {digest.hex()} decides which bank is "
@@ -237,7 +231,6 @@ def _describe_roles(
     names: NameFormatter,
     state: GovernanceState | None,
     named_keys: Mapping[str, NamedKeys],
-    warns_of_host: bool,
 ) -> Iterator[str]:
     """Yield a sentence for each role assignment, and what its signers must check."""
     owner = "the bank's " if for_bank else ""
@@ -259,13 +252,6 @@ def _describe_roles(
             )
         if role.role == FREEZE_AUTHORITY:
             yield "Check that account's keys: any two of them can then seize without a cosigner."
-        is_hosted = role.holder != change.account and not names.is_root_account(role.holder)
-        if role.role == GOVERNOR and is_hosted and warns_of_host:
-            yield (
-                "Below protocol level 8, that account's bank can take the role by replacing the "
-                "account's keys. The account must be the successor first, with its keys checked "
-                "after that."
-            )
     author = None if state is None else state.roles.get(LIMIT_AUTHOR)
     may_have_author = state is None or (author is not None and author.holder != NO_ACCOUNT)
     if may_have_author and any(role.role == LIMIT_AUTHOR for role in change.roles):

@@ -65,8 +65,6 @@ FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
 }
 """The allowed fields of each table in a change file."""
 
-EARLIER_FIELD_NAMES: Final = {"people_decide": "review_limit"}
-"""The current name of each field that change files may still give under an earlier name."""
 
 REQUIRED_FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
     "limit": ("asset", "tier"),
@@ -183,12 +181,6 @@ def _parse_entry(table: str, row: object, lines: Mapping[str, int]) -> Entry:
             lines.get("", 0),
             f"{table} must be a table: write [[{table}]] on its own line, with its fields below",
         )
-    for earlier_name, name in EARLIER_FIELD_NAMES.items():
-        if earlier_name in row and name in row:
-            message = f"{earlier_name} is an earlier name of {name}: remove one of them"
-            raise_line_error(lines.get(earlier_name, 0), message)
-    row = _rename_legacy_fields(row)
-    lines = _rename_legacy_fields(lines)
     if isinstance(keys := row.get("keys"), list):
         row = {**row, "keys": " ".join(map(_to_text, keys))}
     entry = Entry(table, {name: _to_text(value) for name, value in row.items()}, lines)
@@ -209,10 +201,6 @@ def _parse_entry(table: str, row: object, lines: Mapping[str, int]) -> Entry:
         if name not in row:
             entry.raise_field_error("", f"[[{table}]] needs {name}")
     return entry
-
-
-def _rename_legacy_fields(fields: Mapping[str, T]) -> Mapping[str, T]:
-    return {EARLIER_FIELD_NAMES.get(name, name): value for name, value in fields.items()}
 
 
 def _to_text(value: object) -> str:

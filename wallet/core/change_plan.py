@@ -137,9 +137,10 @@ RULE_BY_FIELD: Final = {
 """AML rule number for each limit field of a change file."""
 AMOUNT_FIELDS: Final = ("one_payment", "review_limit", "in_24_hours", "supply_cap", "threshold")
 
-LEVEL_4_ROLES: Final = (FREEZE_AUTHORITY, LIMIT_AUTHOR)
+POLICY_ROLES: Final = (FREEZE_AUTHORITY, LIMIT_AUTHOR)
+"""The roles that only a `ChangePolicy` can assign."""
 VACANT: Final = "none"
-"""The holder that vacates a role, from protocol level 4."""
+"""The holder that vacates a role."""
 
 SUCCESSOR_AFTER_DAYS: Final = 30
 """Default number of days without activity by the governor after which a successor may take over."""
@@ -316,7 +317,7 @@ class ChangePlanner:
 
     def _parse_role(self, entry: Entry, state: GovernanceState) -> NewRole:
         role = entry.values["role"].lower()
-        valid_roles = (*ROLES, *LEVEL_4_ROLES)
+        valid_roles = (*ROLES, *POLICY_ROLES)
         if role not in valid_roles:
             entry.raise_field_error(
                 "role", f"unknown role {role!r}: valid roles are {', '.join(valid_roles)}"
@@ -399,11 +400,13 @@ class ChangePlanner:
         )
 
 
-def needs_level_4(entry: Entry) -> bool:
-    """Return whether an entry of a change file has no meaning below protocol level 4."""
+def needs_policy_change(entry: Entry) -> bool:
+    """Return whether an entry of a change file needs a `ChangePolicy` instead of a `Change`."""
+    if SCORE_FIELDS & entry.values.keys():
+        return True
     if entry.table == "role":
         values = entry.values
-        return values["role"].lower() in LEVEL_4_ROLES or values["holder"].lower() == VACANT
+        return values["role"].lower() in POLICY_ROLES or values["holder"].lower() == VACANT
     return entry.table in ("rule", "bank_rule", "bank_role")
 
 

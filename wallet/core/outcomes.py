@@ -524,7 +524,3 @@ def headroom_minor(outcome: Outcome) -> int | None:
     if isinstance(outcome, Received | Accepted | Pending):
         return None
     return min((finding.headroom_minor for finding in outcome.findings), default=None)
-
-
-before = mark_as_earlier_attempt
-"""The name under which earlier releases export it."""

@@ -37,7 +37,7 @@ TimeS = Annotated[int, Meta(ge=0, le=TIME_S_MAX)]
 class PayeeCredential(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """A payee credential: a bank's signed statement of who owns an account.
 
-    `str(badge)` returns its text form, which `PayeeCredential.read` parses.
+    `str(credential)` returns its text form, which `PayeeCredential.read` parses.
 
     Attributes:
         account: The 20-byte account id.

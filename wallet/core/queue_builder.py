@@ -30,8 +30,6 @@ from tallystick.wallet.errors import raises_sdk_errors
 
 QUEUED_FOR_MS: Final = 86_400_000
 """How long a payment without a latest time can stay queued after it becomes due."""
-LEVEL: Final = 6
-"""The protocol level that introduces queues and the business day."""
 
 PriorityName: TypeAlias = Priority | Literal["normal", "high", "urgent"]
 

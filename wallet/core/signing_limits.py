@@ -12,10 +12,6 @@ from tallystick.network.wire.transactions import SetLimitSigners, SetSigningLimi
 from tallystick.wallet.core.change_description import format_grouped_amount
 from tallystick.wallet.core.tx_builder import Terms
 
-LEVEL: Final = 7
-"""The first protocol level with signing limits."""
-CANCELLATION_LEVEL: Final = 8
-"""The first at which one key can also cancel a held or queued payment."""
 SIGNERS_LEVEL: Final = 9
 """The first at which an account can name the keys that may use its limits."""
 

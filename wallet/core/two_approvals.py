@@ -1,27 +1,20 @@
-"""Predicts whether two keys of one account count as two people, from protocol level 7.
+"""Predicts whether two keys of one account count as two people.
 
 The ledger's rule is `tallystick.contracts.attestations.has_two_approvals`. The wallet checks it
 before sending, because a rejection would use up the transaction's id.
 """
 
 from collections.abc import Awaitable, Callable, Collection
-from typing import Final
 
 from tallystick.network.proofs.governance_records import GOVERNOR, KEY_ORIGIN_RECORD, KEYS, ROLE
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire.transactions import ExtendDay, Seize
-
-LEVEL: Final = 7
-"""The first protocol level at which an account cannot vouch for its own second key."""
-NOTICE_LEVEL: Final = 8
-"""The first at which a root account or the governor must wait until its second key counts."""
 
 
 async def can_keys_approve_alone(
     transaction: Seize | ExtendDay,
     keys: Collection[bytes],
     *,
-    level: int,
     is_root: bool,
     founding_governor: bytes,
     read_record: Callable[[str], Awaitable[ProvenRecord]],
@@ -29,11 +22,11 @@ async def can_keys_approve_alone(
     """Return whether two or more `keys` of the sender can approve a transaction on their own."""
     by_authority = isinstance(transaction, Seize) and transaction.by_authority
     if not by_authority and (is_root or isinstance(transaction, Seize)):
-        return is_root and await _has_established_keys(transaction.account, level, read_record)
+        return is_root and await _has_established_keys(transaction.account, read_record)
     role = (await read_record(f"role/{GOVERNOR}")).value
     governor = founding_governor if role is None else ROLE.decode(role).holder
     if transaction.account == governor:
-        return await _has_established_keys(governor, level, read_record)
+        return await _has_established_keys(governor, read_record)
     if not by_authority:
         return False
     keys_record = await read_record("authority-keys")
@@ -44,10 +37,8 @@ async def can_keys_approve_alone(
 
 
 async def _has_established_keys(
-    account: bytes, level: int, read_record: Callable[[str], Awaitable[ProvenRecord]]
+    account: bytes, read_record: Callable[[str], Awaitable[ProvenRecord]]
 ) -> bool:
-    if level < NOTICE_LEVEL:
-        return True
     record = await read_record(f"key-origin/{account.hex()}")
     if record.value is None:
         return True

@@ -264,7 +264,7 @@ class BooksClient:
         """
         await self._queries.store_references(named)
 
-    async def keep_proofs(self, account: AccountId, period: str | None = None) -> None:
+    async def enable_statement_proofs(self, account: AccountId, period: str | None = None) -> None:
         """Ask the books service to save proofs of an account's state, for use in verifiable
         statements. See `Wallet.enable_statement_proofs`.
         """
@@ -378,11 +378,6 @@ class BooksClient:
 
     async def close(self) -> None:
         await self._endpoints.close()
-
-    # Earlier names, kept for compatibility.
-    cases = list_held_payments
-    case = get_held_payment
-    note_references = store_references
 
 
 def format_time_param(when: When | None) -> str | None:

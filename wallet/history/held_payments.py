@@ -79,9 +79,6 @@ class PayerBaseline:
     to_this_payee: int
 
 
-Usual = PayerBaseline
-
-
 @dataclass(frozen=True, slots=True)
 class PayerActivity:
     """What the payer has sent in one asset since the payment was held. It is not verified."""

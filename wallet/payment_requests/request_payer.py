@@ -99,7 +99,6 @@ class PayingWallet(Protocol):
         self, error: OutcomeUnknown, intended_transaction: Transaction | None
     ) -> Interim: ...
     async def _ensure_asset_known(self, asset: str) -> None: ...
-    async def _require_instruction_support(self, what: str) -> None: ...
     def _reference_time_ms(self) -> int: ...
 
 
@@ -115,8 +114,6 @@ async def pay_request(
 ) -> Outcome:
     """Implement `Wallet.pay_request`."""
     payment_request = PaymentRequest.read(request) if isinstance(request, str) else request
-    if payment_request.form > 1 or review_until is not None:
-        await wallet._require_instruction_support("This payment")
     earlier_outcome = await verify_unless_paid(wallet, payment_request, id_, timeout_s)
     if earlier_outcome is not None:
         return earlier_outcome

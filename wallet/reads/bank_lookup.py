@@ -2,7 +2,6 @@
 
 import asyncio
 import time
-from contextlib import suppress
 from typing import Final
 
 from tallystick.network.proofs.bank_records import decode_banks
@@ -30,11 +29,9 @@ class BankLookup:
 
     async def refresh(self) -> Banks:
         """Read the record, and return the updated directory."""
-        # Nodes of earlier releases refuse the record's name. Their networks have no later banks.
-        with suppress(NotFound):
-            await self._reader.query_newest(
-                _PATH, self._apply_record, lambda record: record.block.header.height
-            )
+        await self._reader.query_newest(
+            _PATH, self._apply_record, lambda record: record.block.header.height
+        )
         return self._checker.banks
 
     async def find(self, name_or_id: str | int) -> Bank | None:
@@ -71,8 +68,6 @@ class BankLookup:
 
     async def _apply_record(self, endpoint: Endpoint, response: HttpAnswer) -> ProvenRecord:
         """Verify a node's response, and update the directory unless it has newer data."""
-        if response.status == 400:
-            raise NotFound(f"{endpoint.name} runs a release without the record")
         record = await self._reader.verify_record("banks", endpoint, response)
         if record.block.header.height >= self._height:
             self._height = record.block.header.height

@@ -157,8 +157,8 @@ unused. The books service provides it for the blocks that the nodes have pruned.
 class Reader:
     """Queries nodes in turn until one returns a valid response. Each wallet has one."""
 
-    greeted_level = 0
-    """The protocol level that the node reported to `greet`."""
+    reported_level = 0
+    """The highest protocol level that any node has reported, or 0 if none has."""
 
     def __init__(
         self,
@@ -419,13 +419,13 @@ class Reader:
 
         def check_genesis_hash(endpoint: Endpoint, response: HttpAnswer) -> None:
             status = read_json(response, StatusAnswer)
-            self.greeted_level = status.level
             node_hash = status.genesis_hash
             if node_hash != expected_hash:
                 raise WrongNetwork(
                     f"{endpoint.name} belongs to another network: its genesis hash is "
                     f"{node_hash[:16]}…, expected {expected_hash[:16]}…"
                 )
+            self.reported_level = max(self.reported_level, status.level)
 
         await self.first("/v1/status", check_genesis_hash)
 
@@ -493,6 +493,18 @@ class Reader:
             tasks = [group.create_task(self._fetch_node_status(endpoint)) for endpoint in nodes]
         return [task.result() for task in tasks]
 
+    async def learn_level(self, level: int) -> None:
+        """Update `reported_level`, by asking all nodes concurrently until one reports `level`."""
+        tasks = [asyncio.create_task(self._fetch_node_status(node)) for node in self._endpoints.all]
+        try:
+            for response in asyncio.as_completed(tasks):
+                await response
+                if self.reported_level >= level:
+                    return
+        finally:
+            for task in tasks:
+                task.cancel()
+
     async def _fetch_node_status(self, endpoint: Endpoint) -> NodeStatus:
         name, url = endpoint.name, endpoint.entry.url
         try:
@@ -502,6 +514,7 @@ class Reader:
             return NodeStatus(name, url, None, Unreachable(str(failure)), None)
         except WalletError as error:
             return NodeStatus(name, url, None, error, None)
+        self.reported_level = max(self.reported_level, status.level)
         return NodeStatus(name, url, status, None, self._now_ms() - status.block_time_ms)
 
     async def first(

@@ -7,7 +7,7 @@ Transactions that remain after the bulk rounds are submitted individually by `Re
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
@@ -98,12 +98,18 @@ class BulkSubmission:
         for position in sent_before:
             self._trackers[position].sent = True
         self._results: list[FinalOutcome | WalletError | None] = [None] * len(signed)
-        self._queue = deque(_split_into_chunks(signed))
+        self._queue: deque[_Chunk] = deque()
         self._leftover_positions: list[int] = []
         self._in_flight = 0
 
-    async def run(self) -> list[FinalOutcome | WalletError]:
-        """Submit all transactions and return one outcome or error for each, in input order."""
+    async def run(self, errors: Mapping[int, WalletError]) -> list[FinalOutcome | WalletError]:
+        """Submit the transactions and return one outcome or error for each, in input order.
+
+        Those whose index is in `errors` are not sent, and end with that error.
+        """
+        for position, error in errors.items():
+            self._finish_transaction(position, error)
+        self._queue.extend(_split_into_chunks(self._transactions, errors))
         with request_id():
             return await self._submit_all()
 
@@ -387,11 +393,13 @@ class BulkSubmission:
         return min(timeouts.pause_s_max, timeouts.pause_s * multiplier)
 
 
-def _split_into_chunks(signed: Sequence[Signed]) -> list[_Chunk]:
+def _split_into_chunks(signed: Sequence[Signed], skipped: Container[int]) -> list[_Chunk]:
     """Split the transactions' indexes, in order, into chunks within the count and size limits."""
     chunks: list[_Chunk] = []
     size = 0
     for position, transaction in enumerate(signed):
+        if position in skipped:
+            continue
         is_full = not chunks or len(chunks[-1].positions) >= CHUNK_TRANSACTIONS
         if is_full or size + len(transaction.raw) > CHUNK_BYTES:
             chunks.append(_Chunk([]))

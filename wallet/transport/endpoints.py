@@ -101,9 +101,6 @@ class Timeouts:
     """
 
 
-Patience = Timeouts
-"""The earlier name of `Timeouts`, kept for compatibility."""
-
 PATIENCE = Timeouts()
 """The default timeouts."""
 
@@ -280,9 +277,6 @@ class Endpoints:
             yield fresh
         finally:
             await _close_session(fresh)
-
-    anew = open_fresh_connection
-    """Earlier name of `open_fresh_connection`."""
 
     def ordered(self, work: str = READ) -> list[Endpoint]:
         """Return all endpoints in order of preference: healthy ones in file order, then slow ones,

@@ -133,9 +133,6 @@ class ReportedValidator(Struct, frozen=True):
     up: bool | None = None
 
 
-MemberSaid = ReportedValidator
-
-
 class StatusAnswer(Struct, frozen=True):
     """The status that a node reports about itself."""
 

@@ -192,7 +192,7 @@ class Session:
             self.assets.register(await self._fetch_asset_codes())
         except (RpcError, WalletError) as error:
             if required:
-                message = f"Could not fetch the list of assets: {error.sentence}"
+                message = f"Could not fetch the list of assets: {error.message}"
                 raise ConnectionError(message) from error
         self._assets_fetched_s = time.monotonic()
 

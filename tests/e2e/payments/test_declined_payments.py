@@ -28,9 +28,11 @@ def test_reported_limit_matches_enforced_limit(net: RunningNetwork, tmp_path: Pa
     shop = net.account("bank-b")
     limit = {"asset": "USD", "tier": 0, "one_payment": "100.00", "in_24_hours": "100.00"}
     with net.blocking_wallet("central-bank") as governor:
-        assert governor.change({"limit": [limit | {"in_24_hours": "9000", "one_payment": "9000"}]})
+        assert governor.apply_change(
+            {"limit": [limit | {"in_24_hours": "9000", "one_payment": "9000"}]}
+        )
         payer = connect_new_customer(net, tier=0)
-        assert governor.change({"limit": [limit]})
+        assert governor.apply_change({"limit": [limit]})
     with payer, net.blocking_wallet("bank-b") as payee, net.blocking_wallet("bank-a") as bank:
         first = payer.authorize(shop, "30.00", "USD")
         assert payer.limits().assets["USD"].more_at_ms is not None
@@ -51,7 +53,7 @@ def test_reported_limit_matches_enforced_limit(net: RunningNetwork, tmp_path: Pa
         output = run_wallet_command(*replay, "--books", net.folder / "books/books.toml")
         assert "would have rejected 1 payment (30.00 USD)" in output
         assert "pass --books" in run_wallet_command(*replay, "--config", "node.toml", code=1)
-        assert bank.change(file)
+        assert bank.apply_change(file)
         options = "--as", "bank-a", "--network", net.folder
         assert run_wallet_command("account", "balance", account, *options).split()[-1] == "25.00"
 
@@ -59,7 +61,7 @@ def test_reported_limit_matches_enforced_limit(net: RunningNetwork, tmp_path: Pa
 def test_repeated_void_returns_first_result(net: RunningNetwork) -> None:
     with connect_new_customer(net) as payer, connect_new_customer(net, "bank-b") as shop:
         with net.blocking_wallet("bank-b") as bank:
-            badge = bank.sign_badge(shop.account, "Shop")
+            badge = bank.sign_payee_credential(shop.account, "Shop")
         request = str(shop.request("20.00", "USD", "order 1", capture="manual", badge=badge))
         with pytest.raises(NotFound):
             shop.void(request)
@@ -87,7 +89,7 @@ def test_cancel_request_voids_authorization_and_marks_late_payments(
 ) -> None:
     with connect_new_customer(net) as payer, connect_new_customer(net, "bank-b") as shop:
         with net.blocking_wallet("bank-b") as bank:
-            badge = bank.sign_badge(shop.account, "Shop")
+            badge = bank.sign_payee_credential(shop.account, "Shop")
         manual = shop.request("20.00", "USD", "order 2", capture="manual", badge=badge)
         assert payer.pay_request(manual).reserved
         assert shop.cancel_request(manual).state == "cancelled"
@@ -151,10 +153,10 @@ def test_declined_refund_is_retried_and_paid_once(net: RunningNetwork) -> None:
         paid = payer.pay(shop.account, "40.00", "USD")
         assert bank.restrict(payer.account, RestrictionFlag.NO_CREDITS)
         for may_wait in (False, True):
-            declined = shop.refund(paid, may_wait=may_wait)
+            declined = shop.refund(paid, allow_hold=may_wait)
             assert rejection_reason(declined) is RejectReason.DECLINED
             assert "Repeat the refund" in declined.advice
-        assert "--allow-hold" not in shop.pay(payer.account, "1.00", "USD", may_wait=True).advice
+        assert "--allow-hold" not in shop.pay(payer.account, "1.00", "USD", allow_hold=True).advice
         assert bank.lift(payer.account)
         refunded = shop.refund(paid)
         assert isinstance(refunded, Settled)
@@ -172,7 +174,7 @@ def test_seizure_appears_in_histories_and_export_hides_controls(
         net.blocking_wallet("bank-a") as bank,
     ):
         options = "--as", "bank-a", "--network", net.folder
-        run_wallet_command("waiting", "appoint", reviewer.account.hex(), *options)
+        run_wallet_command("holds", "set-reviewers", reviewer.account.hex(), *options)
         assert bank.restrict(blocked.account, RestrictionFlag.NO_DEBITS)
         assert bank.restrict(holder.account, RestrictionFlag.REVIEW)
         run_wallet_command("controls", "block", holder.account.hex(), "600.00", "USD", *options)
@@ -198,7 +200,7 @@ def test_seizure_appears_in_histories_and_export_hides_controls(
         run_wallet_command("payees", "add", "Carla Beispiel", holder.account.hex(), *options)
         file, config = tmp_path / "export.json", net.folder / "books/books.toml"
         run_wallet_command(
-            "people", "export", holder.account.hex(), "--config", config, "--output", file
+            "personal-data", "export", holder.account.hex(), "--config", config, "--output", file
         )
         (account,) = json.loads(file.read_text())["accounts"]
         assert [payment["status"] for payment in account["payments"]] == [

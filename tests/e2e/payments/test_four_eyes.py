@@ -309,7 +309,7 @@ def test_approval_file_keeps_the_requests_reference_and_credential(treasury, tmp
 
     file, call, bodies = tmp_path / "approval.json", Endpoints.exchange, []
     with treasury.network.blocking_wallet("bank-a") as shop:
-        badge = shop.sign_badge(shop.account, "Acme Ltd")
+        badge = shop.sign_payee_credential(shop.account, "Acme Ltd")
         request, other = (shop.request("1.00", "USD", text, badge=badge) for text in ("o-1", "o-2"))
     options = "--approvals", str(file), "--account", treasury.account.hex()
     treasury.run("anna", "pay", str(request), *options, has_key=False)

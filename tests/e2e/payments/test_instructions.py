@@ -59,7 +59,7 @@ POLICY = {
             "tier": 1,
             "one_payment": "500.00",
             "in_24_hours": "5000.00",
-            "people_decide": "5000.00",
+            "review_limit": "5000.00",
         },
     ],
 }
@@ -96,7 +96,9 @@ class Customer:
 
     def issue_badge(self) -> str:
         return str(
-            Wallet(self.net.file, self.net.signer(self.bank)).sign_badge(self.account, "Market")
+            Wallet(self.net.file, self.net.signer(self.bank)).sign_payee_credential(
+                self.account, "Market"
+            )
         )
 
 
@@ -105,7 +107,7 @@ def net(tmp_path_factory: pytest.TempPathFactory, clock: VirtualClock) -> Iterat
     folder = tmp_path_factory.mktemp("instructions") / "net"
     with run_network(folder, members=1, parameters=Parameters(window_ms=1_000)) as network:
         with network.blocking_wallet("central-bank") as governor:
-            assert governor.change(POLICY)
+            assert governor.apply_change(POLICY)
         network.start_books()
         yield network
 
@@ -303,7 +305,7 @@ async def test_multi_day_holds_can_be_released_denied_or_cancelled(net: RunningN
             {first_payee: "400.00", second_payee: "400.00"}, "USD", review_until=weekend
         )
         third = await payer.pay(first_payee, "700.00", "USD", review_until=weekend)
-        held_payments = await bank.waiting()
+        held_payments = await bank.held_payments()
         assert [len(held_payment.outcome.legs) for held_payment in held_payments] == [1, 2, 1]
         assert held_payments[0].until_ms - held_payments[0].since_ms > 3 * 86_400_000
         assert await bank.release(held_payments[0].digest)

@@ -65,7 +65,7 @@ def test_liquidity_guide_commands_work(
     key = LocalSigner.from_keystore(Path("operator.json"), "a password for this test")
     operator = net.open_account("central-bank", key)
     with net.blocking_wallet("central-bank") as issuer:
-        assert issuer.appoint([operator])
+        assert issuer.set_reviewers([operator])
     accounts = {
         "BANK_A": net.account("bank-a"),
         "BANK_B": net.account("bank-b"),
@@ -84,7 +84,7 @@ def test_liquidity_guide_commands_work(
     assert json.loads(run_cli("queue wait mm-1 --as bank-a --json"))["was_queued"]
     assert "REVOKED" in run_cli("queue wait mm-2 --as bank-a", 1)
     assert "queued: AWAITING_EARLIEST_TIME" in run_cli("queue wait mm-3 --as bank-a --timeout 0", 3)
-    assert "NOT_PENDING" in run_cli("queue front mm-1 --as bank-a", 1)
+    assert "NOT_PENDING" in run_cli("queue move-to-front mm-1 --as bank-a", 1)
     assert "1 queued, 20.00 USD" in run_cli("queue show USD --bank bank-a --as regulator")
     assert "50.00" in run_cli("account balance --as bank-a")
     first_day, second_day = json.loads(run_cli("calendar show EUR --as bank-a --json"))["days"][:2]
@@ -214,7 +214,7 @@ async def test_day_close_rejects_queued_payment_and_ends_period(
         "limit": [{"asset": "CHF", "tier": 3, "one_payment": "50.00", "in_24_hours": "50.00"}],
     }
     async with net.wallet("central-bank") as issuer:
-        assert await issuer.change(policy)
+        assert await issuer.apply_change(policy)
         assert await issuer.issue(issuer.account, "5", "CHF")
         close_ms = unix_ms() + LIFETIME_S * 1_000
         close_date = datetime.fromtimestamp(close_ms / 1_000, UTC).date()

@@ -28,7 +28,7 @@ from tallystick.wallet.transport.endpoints import Timeouts
 from tests.networks import run_network
 
 SEED = 47
-LIMITS = {"one_payment": "100.00", "in_24_hours": "90000.00", "people_decide": "5000.00"}
+LIMITS = {"one_payment": "100.00", "in_24_hours": "90000.00", "review_limit": "5000.00"}
 HELD_AMOUNT = "150.00"
 """An amount that is held for review."""
 LATE_MS = 2 * 3_600_000
@@ -75,7 +75,7 @@ class Actors:
         return self.wallets[actor][0].account
 
     def make_request(self, amount: str, **options: object) -> str:
-        badge = self.wallets["bank-b"][0].sign_badge(self["shop"], "Shop")
+        badge = self.wallets["bank-b"][0].sign_payee_credential(self["shop"], "Shop")
         shop = self.wallets["shop"][0]
         return str(
             shop.request(amount, "USD", "order", badge=badge, until=self.deadline, **options)
@@ -200,8 +200,8 @@ def administration_scenario(actors: Actors) -> Scenario:
     yield Call("bank-b", "replace_keys", [old_key], holder=account, id="old-keys")
     yield Call("bank-b", "restrict", account, RestrictionFlag.NO_DEBITS, id="freeze")
     yield Call("bank-b", "lift", account, id="lift")
-    yield Call("bank-b", "appoint", [account], id="appoint")
-    yield Call("bank-b", "appoint", [], id="dismiss")
+    yield Call("bank-b", "set_reviewers", [account], id="appoint")
+    yield Call("bank-b", "set_reviewers", [], id="dismiss")
     for holder, id_ in ((account, "assign"), (None, "unassign")):
         yield Call("bank-b", "assign_bank_role", "settlement-account", holder, id=id_)
     for amount in ("10.00", "20.00"):
@@ -232,7 +232,7 @@ OPTIONAL_LOOKUP_TIMEOUTS = (
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     with run_network(tmp_path_factory.mktemp("repeated") / "net", members=1) as running:
         with running.blocking_wallet("central-bank") as governor:
-            assert governor.change({"limit": [{"asset": "USD", "tier": 1, **LIMITS}]})
+            assert governor.apply_change({"limit": [{"asset": "USD", "tier": 1, **LIMITS}]})
         running.start_books()
         yield running
 
@@ -264,7 +264,7 @@ async def check_repetition(actors: Actors, call: Call, is_late: bool) -> None:
     repeated = await call.run(wallet)
     assert wallet.signer.signatures == 0, call
     latest = call.successor if call.successor and call.successor.outcome is not None else call
-    assert repeated == await wallet.resolve(latest.outcome.reference), call
+    assert repeated == await wallet.fetch_outcome(latest.outcome.reference), call
     assert not repeated or repeated.settled_before, call
 
 

@@ -14,7 +14,7 @@ import pytest
 
 from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.testing import RunningNetwork, free_base_port
-from tallystick.wallet.errors import NotTaken
+from tallystick.wallet.errors import NotAccepted
 from tests.books.process import BooksProcess, start_process, stop_process
 from tests.networks import run_network
 
@@ -64,7 +64,7 @@ def test_ethclient_reads_blocks_transactions_receipts_and_logs(
         with network.blocking_wallet("bank-a") as bank:
             bank.pay(network.account("bank-b"), "12.50", "USD")
             bank.pay(network.account("bank-b"), "99.00", "USD")  # exceeds the balance
-            wait_until(bank.history, "the books service lacks the payments", ignoring=NotTaken)
+            wait_until(bank.history, "the books service lacks the payments", ignoring=NotAccepted)
         config, port = str(books.config), free_base_port(1)
         server = start_process("web3", "run", "--config", config, "--port", str(port), "--json")
         try:

@@ -80,7 +80,7 @@ def test_typo_gets_suggestion(line: str, suggestion: str) -> None:
     ("module", "line", "extras"),
     [
         ("sqlalchemy", "books run --config books.toml", "books"),
-        ("sqlalchemy", "people show Anna", "books"),
+        ("sqlalchemy", "personal-data show Anna", "books"),
         ("aiokafka", "relay schema", "books,events"),
         ("river", "fraud models", "books,fraud"),
     ],

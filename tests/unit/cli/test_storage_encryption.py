@@ -130,13 +130,13 @@ def test_plaintext_folder_is_encrypted_by_suggested_command(node_dir: Path) -> N
     code, output = run_node_command("run", "--config", config)
     assert code == 1
     assert f"`tallystick node encrypt --config {config}`" in output
-    code, output = run_node_command("seal", "--config", config)
+    code, output = run_node_command("encrypt", "--config", config)
     assert code == 0, output
     assert "encrypted 700 rows with file:keys/storage.key" in output
-    code, output = run_node_command("seal", "--config", config)
+    code, output = run_node_command("encrypt", "--config", config)
     assert (code, "already encrypted" in output) == (1, True)
     edit_config(node_dir, 'key = "file:keys/storage.key"', "")
-    code, output = run_node_command("seal", "--config", config)
+    code, output = run_node_command("encrypt", "--config", config)
     assert (code, "has no storage key; set `key` in [storage]" in output) == (1, True)
 
 

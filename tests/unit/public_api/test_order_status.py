@@ -26,7 +26,7 @@ from tallystick.testing import RunningNetwork
 from tests.networks import run_network
 from tests.unit.wallet.cli_harness import make_wallet_app
 
-LIMIT = {"asset": "USD", "tier": 1, "one_payment": "100.00", "people_decide": "500.00"}
+LIMIT = {"asset": "USD", "tier": 1, "one_payment": "100.00", "review_limit": "500.00"}
 """Customers' payments above 100.00 need a manual review."""
 
 
@@ -36,7 +36,7 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
     with run_network(folder, parameters=Parameters(window_ms=1_000)) as running:
         running.start_books()
         with running.blocking_wallet("central-bank") as governor:
-            assert governor.change({"limit": [LIMIT]})
+            assert governor.apply_change({"limit": [LIMIT]})
         yield running
 
 
@@ -56,7 +56,7 @@ class ShopScenario:
     buyer_bank: Wallet
 
     def create_request(self, amount: str | None, **options: Any) -> PaymentRequest:
-        badge = self.shop_bank.sign_badge(self.shop.account, "Corner Shop")
+        badge = self.shop_bank.sign_payee_credential(self.shop.account, "Corner Shop")
         return self.shop.request(amount, "USD", "order-1", badge=badge, **options)
 
     async def status(self, request: PaymentRequest) -> tuple[str, ...]:
@@ -91,12 +91,12 @@ async def test_order_status_follows_holds_and_refunds(
 ) -> None:
     shop, request = scenario.shop, scenario.create_request("300.00")
     assert await scenario.status(request) == ("open", "0.00", "0.00", "0.00", "0.00")
-    held = await scenario.buyer.pay_request(request, may_wait=True)
+    held = await scenario.buyer.pay_request(request, allow_hold=True)
     assert await scenario.status(request) == ("processing", "300.00", "0.00", "0.00", "0.00")
     assert await scenario.buyer_bank.deny(held)
     assert await scenario.status(request) == ("open", "0.00", "0.00", "0.00", "0.00")
-    assert await scenario.buyer_bank.let_go(
-        await scenario.buyer.pay_request(request, may_wait=True)
+    assert await scenario.buyer_bank.release(
+        await scenario.buyer.pay_request(request, allow_hold=True)
     )
     assert await scenario.status(request) == ("paid", "0.00", "0.00", "0.00", "300.00")
     code, output = await asyncio.to_thread(
@@ -107,10 +107,10 @@ async def test_order_status_follows_holds_and_refunds(
 
     assert await shop.refund(f"{position}-1", "50.00", name="line-1")  # a webhook-id
     assert await scenario.status(request) == ("paid", "0.00", "50.00", "0.00", "250.00")
-    held_refund = await shop.refund(position, may_wait=True)
+    held_refund = await shop.refund(position, allow_hold=True)
     assert isinstance(held_refund, Interim)
     assert await scenario.status(request) == ("refunding", "0.00", "50.00", "250.00", "0.00")
-    assert (await shop.refund(position, may_wait=True)).reference == held_refund.reference
+    assert (await shop.refund(position, allow_hold=True)).reference == held_refund.reference
     with pytest.raises(Held):
         await shop.refund(position)
     with pytest.raises(RefundTooLarge) as exc_info:
@@ -120,7 +120,7 @@ async def test_order_status_follows_holds_and_refunds(
 
     assert await scenario.shop_bank.deny(held_refund)
     assert await scenario.status(request) == ("paid", "0.00", "50.00", "0.00", "250.00")
-    assert await scenario.shop_bank.let_go(await shop.refund(position, may_wait=True))
+    assert await scenario.shop_bank.release(await shop.refund(position, allow_hold=True))
     assert await scenario.status(request) == ("refunded", "0.00", "300.00", "0.00", "0.00")
     assert (await shop.refund(position)).settled_before  # type: ignore[union-attr]
     assert (await shop.balance()).amounts["USD"] == 0
@@ -141,10 +141,10 @@ async def test_funds_returned_from_hold_are_not_an_incoming_payment(
 ) -> None:
     buyer, payee = scenario.buyer, scenario.shop.account
     start = str((await buyer.balance()).height)
-    assert await scenario.buyer_bank.deny(await buyer.pay(payee, "200.00", "USD", may_wait=True))
-    assert await buyer.cancel(await buyer.pay(payee, "201.00", "USD", may_wait=True))
-    expiring = await buyer.pay(payee, "202.00", "USD", may_wait=True, valid_for_s=3)
-    assert not await buyer.end_of(expiring.reference)
+    assert await scenario.buyer_bank.deny(await buyer.pay(payee, "200.00", "USD", allow_hold=True))
+    assert await buyer.cancel(await buyer.pay(payee, "201.00", "USD", allow_hold=True))
+    expiring = await buyer.pay(payee, "202.00", "USD", allow_hold=True, valid_for_s=3)
+    assert not await buyer.wait_for_outcome(expiring.reference)
     returned = (await buyer.history(limit=1, receipts=receipts))[0]
     assert (returned.moved, returned.received) == (Decimal("202.00"), False)
     with pytest.raises(NotSent, match="only a payment that this account received"):
@@ -200,7 +200,7 @@ async def test_receipt_is_matched_to_its_request(
     buyer, genesis = scenario.buyer, network.file.genesis
     paid: Any = await buyer.pay_request(request)
     underpaid: Any = await buyer.pay(request.payee, "0.01", "USD", payload_root=request.commitment)
-    held: Any = await buyer.pay_request(large_request, may_wait=True)
+    held: Any = await buyer.pay_request(large_request, allow_hold=True)
     assert verify_receipt(paid.receipt, genesis, request=str(request))
     for outcome, expected_request in (
         (paid, other_request),
@@ -233,12 +233,12 @@ def test_held_payment_from_file_is_never_paid_twice(
     network: RunningNetwork, tmp_path: Path
 ) -> None:
     with network.blocking_wallet("central-bank") as governor:
-        assert governor.change({"limit": [LIMIT | {"tier": 3}]})
+        assert governor.apply_change({"limit": [LIMIT | {"tier": 3}]})
     payer, payee = network.account("bank-c"), network.account("bank-d").hex()
     network.fund(payer, "1000.00")
     with network.blocking_wallet("bank-c") as bank:
         reviewer = network.open_account("bank-c", key := LocalSigner.generate())
-        assert bank.appoint([reviewer])
+        assert bank.set_reviewers([reviewer])
         now_s = bank.wallet.now_ms() // 1_000
     settle_by = datetime.fromtimestamp(now_s + 3_600, UTC).isoformat()
     rows = f"id,creditor,amount,asset,settle_by\nA,{payee},10.00,USD,\nB,{payee},200.00,USD,{settle_by}\n"
@@ -251,9 +251,9 @@ def test_held_payment_from_file_is_never_paid_twice(
     assert pay_file("list.csv", "--allow-hold") == (3, ["settled", "held"])
     assert pay_file("list.csv") == pay_file("copy.csv") == (3, ["settled", "held"])
     with network.blocking_wallet("bank-c", reviewer, key) as officer:
-        (held,) = officer.waiting()
+        (held,) = officer.held_payments()
         assert held.until_ms == (now_s + 3_600) * 1_000
-        assert officer.let_go(held)
+        assert officer.release(held)
         assert officer.balance(payer, confirmed=True).amounts["USD"] == Decimal("790.00")
     assert pay_file("list.csv", "--allow-hold") == (0, ["settled", "settled"])
     assert run_cli_json(network, "bank-c", "record", "show", f"account/{payer.hex()}")[0] == 0

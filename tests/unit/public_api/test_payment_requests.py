@@ -29,7 +29,7 @@ LIMIT = {
     "tier": 1,
     "one_payment": "100.00",
     "in_24_hours": "250.00",
-    "people_decide": "500.00",
+    "review_limit": "500.00",
 }
 """Customers' payments above 100.00 need a manual review."""
 
@@ -39,7 +39,7 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
     with run_network(tmp_path_factory.mktemp("requests") / "network") as running:
         running.start_books()
         with running.blocking_wallet("central-bank") as governor:
-            assert governor.change({"limit": [LIMIT]})
+            assert governor.apply_change({"limit": [LIMIT]})
         running.fund(running.account("bank-a"), "1000.00")
         running.fund(running.account("bank-c"), "1000.00")
         yield running
@@ -232,13 +232,13 @@ async def test_held_request_is_not_paid_again(
         await checkout.customer.pay(anna, "200.00", "USD")
         request = checkout.shop.request("200.00", "USD", "order-1007", until=timedelta(hours=1))
         assert isinstance(await customer.pay_request(request), Rejected)
-        held, repeated = [await customer.pay_request(request, may_wait=True) for _ in range(2)]
+        held, repeated = [await customer.pay_request(request, allow_hold=True) for _ in range(2)]
         assert isinstance(held, Interim)
         assert repeated.reference == held.reference
         assert decode(held.receipt.transaction).valid_until_ms == request.until_ms
         with pytest.raises(OutcomeUnknown, match=r"is not final: .* it is held"):
             await customer.pay_request(request)
-        assert await checkout.customer.let_go(held)
+        assert await checkout.customer.release(held)
         payment = await checkout.next()
         assert (payment.order, request.verdict(payment)) == ("order-1007", "paid")
         assert (await customer.pay_request(request)).settled_before  # type: ignore[union-attr]
@@ -306,7 +306,7 @@ async def test_register_request_restores_order_reference_after_restart(
         payment = await checkout.next()
     async with network.wallet("bank-b") as shop:
         assert (await shop.history(limit=1))[0].order == ""
-        shop.expect(request_text)
+        shop.register_request(request_text)
         entry = (await shop.history(limit=1))[0]
         assert (entry.order, entry.place) == ("order-1005", payment.place)
 
@@ -325,7 +325,7 @@ async def test_key_replacement_revokes_old_payee_credentials(
             assert await old_wallet.replace_keys([new_key.key])
 
             async def is_new_key_known():  # true once f+1 validators have the block
-                await customer.confirm_request(new_wallet.request("1.00", "USD", "c"))
+                await customer.verify_request(new_wallet.request("1.00", "USD", "c"))
                 return True
 
             await wait_until_async(is_new_key_known, ignoring=NotSent)

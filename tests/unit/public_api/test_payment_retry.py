@@ -41,7 +41,7 @@ async def test_second_attempt_resolves_to_first_outcome(
         assert isinstance(paid, Settled)
         for attempt in (second, different):
             assert isinstance(await payer.send(attempt), Rejected)
-        resolved = await payer.resolve(second.reference)
+        resolved = await payer.fetch_outcome(second.reference)
         assert isinstance(resolved, Settled)
         assert (resolved.settled_before, resolved.height) == (True, paid.height)
-        assert isinstance(await payer.resolve(different.reference), Rejected)
+        assert isinstance(await payer.fetch_outcome(different.reference), Rejected)

@@ -4,7 +4,7 @@ stopped node and a receipt.
 
 import pytest
 
-from tallystick import Expired, NotTaken, Rejected, Settled, verify_receipt
+from tallystick import Expired, NotAccepted, Rejected, Settled, verify_receipt
 from tallystick.testing import RunningNetwork, free_base_port
 
 pytestmark = pytest.mark.allow_lag
@@ -26,7 +26,7 @@ async def test_app_pays_and_reads_balance(tallystick_latest_network: RunningNetw
         assert unfunded.reason.code == "INSUFFICIENT_FUNDS"
         accepted = await bank.pay(network.account("bank-b"), "1.00", "USD", wait="accepted")
         assert not isinstance(accepted, Rejected | Expired)
-        with pytest.raises(NotTaken):
+        with pytest.raises(NotAccepted):
             await bank.pay(network.account("bank-b"), "1.00", "GBP")
 
 
@@ -36,7 +36,7 @@ def test_blocking_wallet_works_without_event_loop(
     with tallystick_latest_network.blocking_wallet("central-bank") as issuer:
         outcome = issuer.issue(tallystick_latest_network.account("bank-c"), "5.00", "EUR")
         assert isinstance(outcome, Settled)
-        assert issuer.resolve(outcome.reference.account, outcome.reference.id) == outcome
+        assert issuer.fetch_outcome(outcome.reference.account, outcome.reference.id) == outcome
         running = [node.name for node in issuer.status() if node.status is not None]
         assert running == ["bank-a", "bank-b", "bank-c", "bank-d"], "the observer was not started"
 

@@ -8,7 +8,7 @@ import pytest
 
 from tallystick.network.transport.tls import spki_hash
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.transport.endpoints import Patience
+from tallystick.wallet.transport.endpoints import Timeouts
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 from tests.books.harness import BooksHarness
 from tests.books.ledgers import (
@@ -28,7 +28,7 @@ def build_network_file(harness, port=None):
     return NetworkFile("town", harness.fake_ledger.genesis, (), (), (books,))
 
 
-SHORT_TIMEOUTS = Patience(pause_s=0.01, pause_s_max=0.02, unreachable_s=0.3)
+SHORT_TIMEOUTS = Timeouts(pause_s=0.01, pause_s_max=0.02, unreachable_s=0.3)
 
 
 @pytest.fixture(scope="module")
@@ -60,7 +60,7 @@ async def alice(
 ) -> AsyncIterator[Wallet]:
     tampering_proxy.tamper = leave_unchanged
     network, token = build_network_file(harness, tampering_proxy.port), harness.bank(day.alice)
-    async with Wallet(network, None, day.alice.account, token, patience=SHORT_TIMEOUTS) as wallet:
+    async with Wallet(network, None, day.alice.account, token, timeouts=SHORT_TIMEOUTS) as wallet:
         yield wallet
 
 

@@ -11,12 +11,12 @@ from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import body_id, decode
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.transport.endpoints import Patience
+from tallystick.wallet.transport.endpoints import Timeouts
 from tallystick.wallet.transport.network_file import NetworkFile
 from tests.unit.wallet.fake_node import FakeLedger, FakeNode, NodeBehavior, settle_all
 from tests.unit.wallet.networks import NOW_MS, SmallNetwork, small_network
 
-SHORT_TIMEOUTS = Patience(
+SHORT_TIMEOUTS = Timeouts(
     connect_s=1.0,
     attempt_s=0.2,
     bulk_s=0.5,
@@ -41,7 +41,7 @@ class FakeCluster:
         self.wallets: list[Wallet] = []
         self.now_ms = NOW_MS
 
-    async def start(self, *behaviors: NodeBehavior, patience: Patience = SHORT_TIMEOUTS) -> Wallet:
+    async def start(self, *behaviors: NodeBehavior, patience: Timeouts = SHORT_TIMEOUTS) -> Wallet:
         """Start one fake validator per behaviour, in genesis order, and return a wallet connected
         to them.
         """
@@ -55,7 +55,7 @@ class FakeCluster:
             file,
             self.network.signers[1],
             token="t0ken",
-            patience=patience,
+            timeouts=patience,
             now_ms=lambda: self.now_ms,
         )
         # The fake validators' TLS keys are generated here and are not in genesis, so pin them in

@@ -8,7 +8,7 @@ import pytest
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import BadFile, BadKeystore, NotSent, Unreachable
 from tallystick.wallet.keys.signers import LocalSigner
-from tallystick.wallet.transport.endpoints import Patience
+from tallystick.wallet.transport.endpoints import Timeouts
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 from tests.unit.wallet.networks import small_network
 
@@ -47,8 +47,8 @@ async def test_unverifiable_asset_raises_unreachable_error() -> None:
     """The asset may have been added after genesis. In that case the payment is valid and the nodes
     are just unreachable.
     """
-    timeouts = Patience(pause_s=0.01, pause_s_max=0.02, unreachable_s=0.1)
-    async with Wallet(FILE, NETWORK.signers[1], patience=timeouts) as wallet:
+    timeouts = Timeouts(pause_s=0.01, pause_s_max=0.02, unreachable_s=0.1)
+    async with Wallet(FILE, NETWORK.signers[1], timeouts=timeouts) as wallet:
         with pytest.raises(Unreachable):
             await wallet.pay(CREDITOR, "4.00", "GBP")
 

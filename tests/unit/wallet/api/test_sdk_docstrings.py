@@ -34,13 +34,9 @@ METHODS = {
     f"{kind.__name__}.{name}": method
     for kind in CLASSES
     for name, method in inspect.getmembers(kind, inspect.isroutine)
-    if not name.startswith("_")
-    and str(getattr(method, "__module__", "")).startswith("tallystick")
-    and not str(method.__doc__).startswith("Earlier name of")
+    if not name.startswith("_") and str(getattr(method, "__module__", "")).startswith("tallystick")
 }
 CALLABLES = METHODS | {each.__name__: each for each in FUNCTIONS}
-EARLIER_KEYWORDS = {"allow_hold": "may_wait", "timeouts": "patience", "idempotency_key": "name"}
-"""Renamed keyword arguments. The signature keeps the earlier name, which is not documented."""
 WITHOUT_ERRORS = {"close", "forget_connections", "status"}
 """Wallet methods that raise nothing beyond what the class docstring describes."""
 RAISING_METHODS = [
@@ -65,9 +61,8 @@ def test_public_function_documents_args_and_result(name: str) -> None:
     function = CALLABLES[name]
     signature = inspect.signature(function)
     assert inspect.getdoc(function)
-    undocumented = {"self", *map(EARLIER_KEYWORDS.get, signature.parameters)}
     assert section_entries(function, "Args") == [
-        parameter for parameter in signature.parameters if parameter not in undocumented
+        parameter for parameter in signature.parameters if parameter != "self"
     ]
     assert bool(docstring_section(function, "Returns")) == (signature.return_annotation is not None)
 

@@ -6,7 +6,7 @@ from typing import Any, Literal
 import pytest
 from msgspec import structs
 
-from tallystick import Badge, Deal, LocalSigner, PaymentRequest
+from tallystick import Deal, LocalSigner, PayeeCredential, PaymentRequest
 from tallystick.errors import NotSent
 from tallystick.network.proofs.payment_refs import decode_refund_reference, encode_refund_reference
 from tallystick.network.wire.bounds import BLOCK_OUTCOMES_MAX
@@ -28,7 +28,7 @@ TERMS = Terms(7, 0, bytes(32), 86_400_000, {"USD": 2})
 KEY = LocalSigner.generate()
 REQUEST_FIELDS = (
     7,
-    Badge(A, 1, "Market", 9, (bytes(64),)),
+    PayeeCredential(A, 1, "Market", 9, (bytes(64),)),
     "USD",
     100,
     False,

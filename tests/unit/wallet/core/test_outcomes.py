@@ -20,7 +20,7 @@ from tallystick.wallet.core.outcomes import (
     mark_as_earlier_attempt,
 )
 from tallystick.wallet.core.signed_transaction import Signed, encode_signed
-from tallystick.wallet.errors import BadProof, NotSent, NotTaken, WalletError
+from tallystick.wallet.errors import BadProof, NotAccepted, NotSent, WalletError
 from tallystick.wallet.verification import proof_files
 from tallystick.wallet.verification.receipt_outcomes import outcome_from_receipt
 from tallystick.wallet.verification.response_checks import Checker
@@ -130,7 +130,7 @@ def test_core_refusals_are_instances_of_both_error_classes(wrong) -> None:
         wrong()
     assert isinstance(caught.value, Refused)
     assert isinstance(caught.value, WalletError)
-    assert isinstance(caught.value, NotTaken)
+    assert isinstance(caught.value, NotAccepted)
     assert caught.value.code == caught.value.reason.code
     assert isinstance(caught.value.facts, dict)
 

@@ -16,15 +16,15 @@ from tallystick.network.proofs.statement_file import compute_asset_totals
 from tallystick.services.books.statements.historical_proofs.replay import generate_proofs
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.errors import BadFile, Denied, NotTaken, Unreachable
-from tallystick.wallet.transport.endpoints import Patience
+from tallystick.wallet.errors import BadFile, Denied, NotAccepted, Unreachable
+from tallystick.wallet.transport.endpoints import Timeouts
 from tallystick.wallet.transport.network_file import NetworkFile
 from tests.books.harness import BooksHarness
 from tests.books.ledgers import ALDER, FakeLedger, build_everyday_scenario
 from tests.books.workbooks import read_sheets
 from tests.unit.wallet.books_network import build_network_file
 
-QUICK = Patience(pause_s=0.01, pause_s_max=0.02, unreachable_s=0.5)
+QUICK = Timeouts(pause_s=0.01, pause_s_max=0.02, unreachable_s=0.5)
 
 
 @pytest.fixture
@@ -76,7 +76,7 @@ async def test_history_filters_by_id_and_denies_foreign_account(alice, day):
     assert await alice.history(id=entry.id) == [entry]
     with pytest.raises(Denied):
         await alice.history(day.bob.account)
-    with pytest.raises(NotTaken, match="asset"):
+    with pytest.raises(NotAccepted, match="asset"):
         await alice.history(asset="no asset")
 
 
@@ -86,7 +86,7 @@ async def test_counterparty_filter_accepts_account_or_bank_name(alice, day):
     with_bob = await alice.history(limit=99, counterparty=day.bob.account)
     assert {entry.counterparty for entry in with_bob} == {day.bob.account}
     assert await alice.history(limit=99, counterparty="birch & sons <bank>") == with_birch
-    with pytest.raises(NotTaken, match=r"neither an account .* nor a bank name such as .*Birch"):
+    with pytest.raises(NotAccepted, match=r"neither an account .* nor a bank name such as .*Birch"):
         await alice.history(counterparty="no such bank")
 
 
@@ -139,7 +139,7 @@ async def test_statement_is_saved_in_spreadsheet_formats(alice, tmp_path):
 
 
 async def test_period_before_genesis_gives_clear_error(alice):
-    with pytest.raises(NotTaken, match="The network produced no blocks in 2025-11"):
+    with pytest.raises(NotAccepted, match="The network produced no blocks in 2025-11"):
         await alice.proven_statement("2025-11")
 
 
@@ -222,7 +222,7 @@ async def test_level_1_account_token_gets_no_receipts(harness, day):
 
 async def test_unreachable_or_missing_books_service_gives_clear_error(harness, day):
     wallet = Wallet(
-        build_network_file(harness, port=1), None, day.alice.account, "x", patience=QUICK
+        build_network_file(harness, port=1), None, day.alice.account, "x", timeouts=QUICK
     )
     for query in (wallet.history(), anext(wallet.incoming())):
         with pytest.raises(Unreachable, match="The books service did not respond") as error:
@@ -260,7 +260,7 @@ async def test_wallet_verifies_statement_of_past_day(tmp_path):
         async with Wallet(
             build_network_file(harness), None, holder.account, harness.bank(holder)
         ) as wallet:
-            await wallet.keep_proofs(period="2026-01-05")
+            await wallet.enable_statement_proofs(period="2026-01-05")
             harness.run(generate_proofs(harness.database, fake_ledger.genesis))
             proven = await wallet.proven_statement("2026-01-05")
     assert [total.closing_minor for total in compute_asset_totals(proven)] == [5_00]

@@ -186,7 +186,7 @@ async def test_hold_list_skips_unknown_kind(
     case = SimpleNamespace(payment=payment, digest="33" * 32)
     monkeypatch.setattr(alice.books, "list_held_payments", AsyncMock(return_value=[case]))
     monkeypatch.setattr(alice.reader, "resolve", AsyncMock(return_value=held))
-    assert await alice.waiting() == []
+    assert await alice.held_payments() == []
     assert case.digest in caplog.text
 
 

@@ -105,7 +105,7 @@ def test_high_s_signer_produces_valid_credentials_and_payments() -> None:
     key = NETWORK.signers[1]
     bank = bank_wallet(HighSSigner(key, key.key))
     shares = {bank.account: "1.00", NETWORK.accounts[2]: "3.00"}
-    badge = bank.sign_badge(bank.account, "Harbour Bakery")
+    badge = bank.sign_payee_credential(bank.account, "Harbour Bakery")
     for request in (
         bank.request("4.00", "USD", "order-1", badge=badge),
         bank.request("4.00", "USD", "order-2", split=shares),
@@ -118,7 +118,7 @@ def test_high_s_signer_produces_valid_credentials_and_payments() -> None:
 def test_credential_with_invalid_signature_is_not_issued() -> None:
     bank = bank_wallet(HighSSigner(LocalSigner.generate(), NETWORK.signers[1].key))
     with pytest.raises(NotSent, match="the signer returned an invalid signature"):
-        bank.sign_badge(bank.account, "Harbour Bakery")
+        bank.sign_payee_credential(bank.account, "Harbour Bakery")
 
 
 def test_repr_hides_secret() -> None:

@@ -13,7 +13,7 @@ from msgspec import structs
 
 from tallystick.network.wire.ids import PaymentId
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.payee_credential import Badge
+from tallystick.wallet.core.payee_credential import PayeeCredential
 from tallystick.wallet.core.payment_request import PaymentRequest, RequestVerdict, amount_to_pay
 from tallystick.wallet.errors import BadFile, NotSent
 from tallystick.wallet.history.entries import Entry
@@ -101,7 +101,7 @@ def test_mistyped_or_truncated_request_is_refused() -> None:
 
 def test_request_with_forged_credential_is_refused() -> None:
     bank, payer = build_wallet(BANK_B), build_wallet(BANK_A)
-    badge = bank.sign_badge(SHOP, "Corner Shop")
+    badge = bank.sign_payee_credential(SHOP, "Corner Shop")
     request = build_wallet(BANK_B, SHOP).request("12.50", "USD", "order-1001", badge=str(badge))
     assert payer.read_request(str(request)).name == "Corner Shop"
 
@@ -124,14 +124,16 @@ def test_customer_request_requires_valid_credential() -> None:
     shop.signer = LocalSigner.generate()
     with pytest.raises(BadFile, match="needs a badge"):
         shop.request("12.50", "USD", "order-1001")
-    badge = build_wallet(BANK_B).sign_badge(SHOP, "Corner Shop", until=timedelta(days=10))
+    badge = build_wallet(BANK_B).sign_payee_credential(
+        SHOP, "Corner Shop", until=timedelta(days=10)
+    )
     assert shop.request("1.00", "USD", "x", badge=badge).until_s == badge.until_s
     with pytest.raises(NotSent, match="expires before the request"):
         shop.request("1.00", "USD", "x", badge=badge, until=timedelta(days=11))
     with pytest.raises(NotSent, match="belongs to another account"):
         build_wallet(BANK_B).request("1.00", "USD", "x", badge=badge)
     with pytest.raises(BadFile, match="only a bank"):
-        shop.sign_badge(SHOP, "Somebody")
+        shop.sign_payee_credential(SHOP, "Somebody")
 
 
 def test_request_is_readable_after_credential_expires() -> None:
@@ -194,7 +196,7 @@ def test_request_with_card_number_can_be_read_but_not_created() -> None:
     with pytest.raises(NotSent, match="payment card number"):
         shop.request("12.50", "USD", "card 4111111111111111")
     with pytest.raises(NotSent, match="payment card number"):
-        shop.sign_badge(shop.account, "4111111111111111")
+        shop.sign_payee_credential(shop.account, "4111111111111111")
     earlier = structs.replace(shop.request("12.50", "USD", "order"), reference="4111111111111111")
     assert PaymentRequest.read(str(earlier)).reference == "4111111111111111"
 
@@ -215,11 +217,11 @@ def test_longest_request_fits_link_and_qr_code() -> None:
 def test_adding_credential_signature_requires_same_contents() -> None:
     now = datetime.fromtimestamp(NOW_MS / 1_000, UTC)
     bank = build_wallet(BANK_B)
-    first = bank.sign_badge(SHOP, "Corner Shop", until=now + timedelta(days=1))
-    assert bank.sign_badge(SHOP, "Corner Shop", add_to=str(first)) == first
+    first = bank.sign_payee_credential(SHOP, "Corner Shop", until=now + timedelta(days=1))
+    assert bank.sign_payee_credential(SHOP, "Corner Shop", add_to=str(first)) == first
     with pytest.raises(NotSent, match="have different contents"):
-        bank.sign_badge(SHOP, "Corner Shops", add_to=first)
-    assert Badge.read(str(first)) == first
+        bank.sign_payee_credential(SHOP, "Corner Shops", add_to=first)
+    assert PayeeCredential.read(str(first)) == first
 
 
 def test_credential_digest_matches_eip712() -> None:

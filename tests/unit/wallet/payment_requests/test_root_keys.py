@@ -25,7 +25,7 @@ async def start_payer(fake_cluster: FakeCluster, *signers: LocalSigner | None) -
     """Return a wallet whose four nodes report these keys. None simulates a node on an older
     release.
     """
-    wallet = await fake_cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     set_root_keys(fake_cluster, *signers)
     return wallet
 
@@ -61,13 +61,13 @@ async def test_current_keys_are_used_despite_one_dissenting_validator(
 
 async def test_root_keys_are_cached_for_one_minute(fake_cluster: FakeCluster) -> None:
     payer = await start_payer(fake_cluster, *[OLD] * 4)
-    request = await payer.confirm_request(request_signed_by(OLD, fake_cluster))
+    request = await payer.verify_request(request_signed_by(OLD, fake_cluster))
     set_root_keys(fake_cluster, *[NEW] * 4)
     fake_cluster.now_ms += ROOT_KEY_CACHE_MS - 1
-    assert await payer.confirm_request(request) == request
+    assert await payer.verify_request(request) == request
     fake_cluster.now_ms += 1
     with pytest.raises(NotSent):
-        await payer.confirm_request(request)
+        await payer.verify_request(request)
 
 
 async def test_credential_mismatch_refreshes_cached_keys(fake_cluster: FakeCluster) -> None:
@@ -75,7 +75,7 @@ async def test_credential_mismatch_refreshes_cached_keys(fake_cluster: FakeClust
     paid = request_signed_by(OLD, fake_cluster)
     assert await payer.pay_request(paid)
     set_root_keys(fake_cluster, *[NEW] * 4)
-    assert await payer.confirm_request(request_signed_by(NEW, fake_cluster))
+    assert await payer.verify_request(request_signed_by(NEW, fake_cluster))
     with pytest.raises(NotSent):
         await payer.pay_request(request_signed_by(OLD, fake_cluster, "order-2"))
     assert (await payer.pay_request(paid)).settled_before  # type: ignore[union-attr]

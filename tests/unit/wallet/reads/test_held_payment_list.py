@@ -41,9 +41,11 @@ async def test_case_list_waits_for_books_to_catch_up(
             )
             with monkeypatch.context() as patch:
                 patch.setattr(block_waiters.BlockWatcher, "register_waiter", raise_timeout)
-                assert [entry.digest for entry in await books.cases()] == [old_digest]
+                assert [entry.digest for entry in await books.list_held_payments()] == [old_digest]
 
-            queries = asyncio.gather(books.cases(), books.case(new_payment.digest))
+            queries = asyncio.gather(
+                books.list_held_payments(), books.get_held_payment(new_payment.digest)
+            )
             done, _ = await asyncio.wait([queries], timeout=0.1)
             assert not done
             harness.index_new_blocks()

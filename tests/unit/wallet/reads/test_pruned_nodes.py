@@ -56,8 +56,10 @@ async def test_counterparties_can_list_authorizations_and_deals(harness, refusal
     ledger = shared_settlement_scenario()
     async with pruned_wallet(harness, ledger.shop, refusal) as shop:
         assert [str(item.amount) for item in await shop.authorizations()] == ["33.00"]
-        assert isinstance(await shop.resolve(ledger.alice.account, payment_id("open")), Interim)
-        captured = await shop.resolve(ledger.alice.account, payment_id("authorized"))
+        assert isinstance(
+            await shop.fetch_outcome(ledger.alice.account, payment_id("open")), Interim
+        )
+        captured = await shop.fetch_outcome(ledger.alice.account, payment_id("authorized"))
         assert (type(captured), str(captured.amount)) == (Settled, "95.00")
     async with pruned_wallet(harness, ledger.alice, refusal) as alice:
         assert len(await alice.pending_deals(awaiting_me=True)) == 1
@@ -68,7 +70,7 @@ async def test_payee_cannot_resolve_confidential_outcomes(harness, name):
     ledger = shared_settlement_scenario()
     async with pruned_wallet(harness, ledger.shop, FOREIGN) as shop:
         with pytest.raises(Denied):
-            await shop.resolve(ledger.alice.account, payment_id(name))
+            await shop.fetch_outcome(ledger.alice.account, payment_id(name))
 
 
 async def test_payer_resolves_pruned_and_unused_ids(harness, monkeypatch):
@@ -78,15 +80,15 @@ async def test_payer_resolves_pruned_and_unused_ids(harness, monkeypatch):
     monkeypatch.setattr(OutcomePoller, "_fetch_receipt", refuse)
     alice = shared_settlement_scenario().alice
     async with pruned_wallet(harness, alice, Archived("pruned")) as wallet:
-        outcome = await wallet.resolve(alice.account, payment_id("split"))
+        outcome = await wallet.fetch_outcome(alice.account, payment_id("split"))
         assert isinstance(outcome, Settled)
         signed = decode(outcome.receipt.transaction)
-        polled = await wallet.resolve(outcome.reference, transaction=signed, timeout_s=0)
+        polled = await wallet.fetch_outcome(outcome.reference, transaction=signed, timeout_s=0)
         assert polled.receipt == outcome.receipt
         with pytest.raises(NotFound):
-            await wallet.resolve(alice.account, b"u" * 32)
+            await wallet.fetch_outcome(alice.account, b"u" * 32)
         with pytest.raises(Archived):
-            await wallet.resolve(alice.account, payment_id("split"), digest=b"d" * 32)
+            await wallet.fetch_outcome(alice.account, payment_id("split"), digest=b"d" * 32)
 
 
 async def test_withheld_pruned_receipt_is_listed_as_unknown(tmp_path):

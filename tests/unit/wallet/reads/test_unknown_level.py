@@ -14,7 +14,7 @@ __all__ = ["fake_cluster"]  # pytest fixture
 @pytest.fixture
 async def wallet(fake_cluster, monkeypatch):
     """A wallet that can read the validator set, although its first status requests fail."""
-    wallet = await fake_cluster.start(settle_all, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(settle_all, timeouts=LONG_TIMEOUTS)
 
     async def fetch_validators():
         return MemberSet.from_genesis(wallet.network.genesis)

@@ -24,9 +24,9 @@ from tallystick.wallet.errors import (
     Archived,
     Closed,
     Denied,
+    NotAccepted,
     NotFound,
     NotSent,
-    NotTaken,
     OutcomeUnknown,
     Unreachable,
     Untrusted,
@@ -79,7 +79,7 @@ async def test_client_fails_over_from_silent_node_and_resends_same_bytes(
     fake_cluster: FakeCluster,
 ) -> None:
     wallet = await fake_cluster.start(
-        never_respond, settle_all, patience=replace(SHORT_TIMEOUTS, rest_s=60.0, rest_s_max=60.0)
+        never_respond, settle_all, timeouts=replace(SHORT_TIMEOUTS, rest_s=60.0, rest_s_max=60.0)
     )
     outcome = await wallet.pay(fake_cluster.creditor, "4.00", "USD")
     assert isinstance(outcome, Settled)
@@ -140,7 +140,7 @@ async def test_all_nodes_overloaded_raises_retryable_error(fake_cluster: FakeClu
     wallet = await fake_cluster.start(
         refuse_with(RejectReason.OVERLOADED), refuse_with(RejectReason.OVERLOADED)
     )
-    with pytest.raises(NotTaken) as caught:
+    with pytest.raises(NotAccepted) as caught:
         await wallet.pay(fake_cluster.creditor, "4.00", "USD", timeout_s=0.2)
     assert caught.value.reason is RejectReason.OVERLOADED
     assert caught.value.retryable
@@ -150,7 +150,7 @@ async def test_all_nodes_overloaded_raises_retryable_error(fake_cluster: FakeClu
 async def test_refusal_is_final_once_f_plus_1_validators_agree(fake_cluster: FakeCluster) -> None:
     refuse = refuse_with(RejectReason.BAD_SIGNATURE)
     wallet = await fake_cluster.start(refuse, refuse, settle_all, settle_all)
-    with pytest.raises(NotTaken) as caught:
+    with pytest.raises(NotAccepted) as caught:
         await wallet.pay(fake_cluster.creditor, "4.00", "USD")
     assert caught.value.reason is RejectReason.BAD_SIGNATURE
     assert len(fake_cluster.submitted) == 2
@@ -248,7 +248,7 @@ async def test_client_fails_over_to_next_node_on_dishonest_response(
     fake_cluster: FakeCluster, lie: NodeBehavior
 ) -> None:
     wallet = await fake_cluster.start(
-        lie, settle_all, patience=replace(SHORT_TIMEOUTS, rest_s_max=60.0)
+        lie, settle_all, timeouts=replace(SHORT_TIMEOUTS, rest_s_max=60.0)
     )
     outcome = await wallet.pay(fake_cluster.creditor, "4.00", "USD")
     assert isinstance(outcome, Settled)
@@ -349,7 +349,7 @@ async def test_node_with_wrong_tls_key_receives_nothing(fake_cluster: FakeCluste
     pinned = msgspec.structs.replace(entry, tls_key_hash=bytes(32).hex())
     file = msgspec.structs.replace(wallet.network, endpoints=(pinned,))
     pinned_wallet = Wallet(
-        file, fake_cluster.network.signers[1], token="t0ken", patience=SHORT_TIMEOUTS
+        file, fake_cluster.network.signers[1], token="t0ken", timeouts=SHORT_TIMEOUTS
     )
     with pytest.raises(Unreachable, match="does not match the one pinned"):
         await pinned_wallet.pay(fake_cluster.creditor, "4.00", "USD")
@@ -437,7 +437,7 @@ async def test_payment_refused_as_late_but_ordered_is_paid_once(
 async def test_refusal_carries_payment_reference(fake_cluster: FakeCluster) -> None:
     refuse = refuse_with(RejectReason.TOO_FAR_DEADLINE)
     wallet = await fake_cluster.start(refuse, refuse)
-    with pytest.raises(NotTaken) as caught:
+    with pytest.raises(NotAccepted) as caught:
         await wallet.pay(fake_cluster.creditor, "4.00", "USD")
     assert caught.value.reference is not None
     assert (
@@ -456,7 +456,7 @@ async def test_bulk_refusal_carries_each_reference(
     wallet = await fake_cluster.start(refuse_whole_request, refuse_whole_request)
     signed = [wallet.sign(make_transfer(wallet, fake_cluster, number)) for number in (1, 2, 3)]
     results = await wallet.submit_many(signed, timeout_s=0.5)
-    references = [result.reference for result in results if isinstance(result, NotTaken)]
+    references = [result.reference for result in results if isinstance(result, NotAccepted)]
     assert references == [transaction.reference for transaction in signed]
 
 
@@ -515,12 +515,12 @@ async def test_balance_reflects_previous_payment(fake_cluster: FakeCluster) -> N
 async def test_outcome_is_found_by_account_and_id(fake_cluster: FakeCluster) -> None:
     wallet = await fake_cluster.start(settle_all)
     outcome = await wallet.pay(fake_cluster.creditor, "4.00", "USD", id="INV-8")
-    assert await wallet.resolve(wallet.account, "INV-8") == outcome
-    assert await wallet.resolve(wallet.account, "INV-8", outcome.reference.digest) == outcome
+    assert await wallet.fetch_outcome(wallet.account, "INV-8") == outcome
+    assert await wallet.fetch_outcome(wallet.account, "INV-8", outcome.reference.digest) == outcome
     with pytest.raises(NotFound):
-        await wallet.resolve(wallet.account, "INV-8", bytes(32))
+        await wallet.fetch_outcome(wallet.account, "INV-8", bytes(32))
     with pytest.raises(NotFound):
-        await wallet.resolve(wallet.account, "INV-9")
+        await wallet.fetch_outcome(wallet.account, "INV-9")
 
 
 async def test_resolve_tries_other_nodes_after_archived_response(fake_cluster: FakeCluster) -> None:
@@ -531,23 +531,23 @@ async def test_resolve_tries_other_nodes_after_archived_response(fake_cluster: F
     outcome = await wallet.pay(fake_cluster.creditor, "4.00", "USD", id="INV-8")
     for node in fake_cluster.nodes[:3]:
         node.pruned = True
-    assert await wallet.resolve(wallet.account, "INV-8") == outcome
+    assert await wallet.fetch_outcome(wallet.account, "INV-8") == outcome
     for lagging in range(4):
         for number, node in enumerate(fake_cluster.nodes):
             node.pruned, node.lags = number != lagging, number == lagging
         with pytest.raises(Archived):
-            await wallet.resolve(wallet.account, "INV-8")
+            await wallet.fetch_outcome(wallet.account, "INV-8")
 
 
 async def test_connecting_to_another_network_fails(fake_cluster: FakeCluster) -> None:
     wallet = await fake_cluster.start(settle_all)
     async with Wallet.connect(
-        wallet.network, fake_cluster.network.signers[1], patience=SHORT_TIMEOUTS
+        wallet.network, fake_cluster.network.signers[1], timeouts=SHORT_TIMEOUTS
     ) as connected:
         assert connected.account == fake_cluster.network.accounts[1]
     fake_cluster.nodes[0].genesis_hash = bytes(32)
     with pytest.raises(WrongNetwork):
-        await Wallet.connect(wallet.network, patience=SHORT_TIMEOUTS)
+        await Wallet.connect(wallet.network, timeouts=SHORT_TIMEOUTS)
 
 
 async def test_locally_refused_payment_is_not_sent(fake_cluster: FakeCluster) -> None:
@@ -564,7 +564,7 @@ async def test_locally_refused_payment_is_not_sent(fake_cluster: FakeCluster) ->
             "amount": "4.00",
             "asset": "USD",
         }
-        with pytest.raises(NotTaken):
+        with pytest.raises(NotAccepted):
             await wallet.pay(**(fields | changes))
     assert fake_cluster.submitted == []
 
@@ -596,7 +596,7 @@ async def test_submit_many_returns_individual_outcomes(fake_cluster: FakeCluster
     results = await wallet.submit_many(signed)
     for number, result in enumerate(results):
         if number % 2:
-            assert isinstance(result, NotTaken)
+            assert isinstance(result, NotAccepted)
         else:
             assert isinstance(result, Settled)
 
@@ -678,7 +678,7 @@ async def test_settled_payment_is_never_reported_as_not_accepted(fake_cluster: F
     (result,) = await wallet.submit_many([signed], timeout_s=0.2)
     assert isinstance(result, Settled)
     new_payment = wallet.sign(make_transfer(wallet, fake_cluster, 2))
-    with pytest.raises(NotTaken, match="This request was not accepted") as caught:
+    with pytest.raises(NotAccepted, match="This request was not accepted") as caught:
         await wallet.send(new_payment, timeout_s=0.2)
     assert "Nothing was accepted" not in str(caught.value)
 
@@ -731,9 +731,9 @@ async def test_closed_wallet_sends_nothing(fake_cluster: FakeCluster) -> None:
         wallet.send(signed),
         wallet.submit_many([signed]),
         wallet.balance(),
-        wallet.record("rules"),
+        wallet.state_record("rules"),
         wallet.status(),
-        wallet.resolve(signed.reference),
+        wallet.fetch_outcome(signed.reference),
     ):
         with pytest.raises(Closed, match="the wallet is closed; nothing was sent"):
             await call
@@ -760,11 +760,11 @@ async def test_resolve_accepts_error_or_its_reference(fake_cluster: FakeCluster)
         await wallet.pay(fake_cluster.creditor, "4.00", "USD", timeout_s=0.1)
     fake_cluster.ledger.add_block([fake_cluster.submitted[0]])
     for target in (caught.value, caught.value.reference):
-        outcome = await wallet.resolve(target)
+        outcome = await wallet.fetch_outcome(target)
         assert isinstance(outcome, Settled)
         assert outcome.reference == caught.value.reference
     with pytest.raises(NotSent, match="by its account and id"):
-        await wallet.resolve(wallet.account)
+        await wallet.fetch_outcome(wallet.account)
 
 
 @pytest.mark.parametrize("words_only", [False, True])
@@ -806,7 +806,7 @@ async def test_slow_node_is_avoided_for_later_payments(fake_cluster: FakeCluster
     wallet = await fake_cluster.start(
         respond_slowly,
         settle_all,
-        patience=replace(SHORT_TIMEOUTS, first_s=0.05, answer_s=5.0, attempt_s=5.0),
+        timeouts=replace(SHORT_TIMEOUTS, first_s=0.05, answer_s=5.0, attempt_s=5.0),
     )
     clock = wallet.endpoints._clock_s = ManualClock()
 
@@ -833,7 +833,7 @@ async def test_deadline_uses_ledger_time_when_it_is_ahead_of_local_clock(
         return settle_all(node, raws)
 
     wallet = await fake_cluster.start(
-        refuse_if_late, refuse_if_late, refuse_if_late, refuse_if_late, patience=LONG_TIMEOUTS
+        refuse_if_late, refuse_if_late, refuse_if_late, refuse_if_late, timeouts=LONG_TIMEOUTS
     )
     fake_cluster.ledger.time_ms = fake_cluster.now_ms + 3_600_000
     for _ in range(2):

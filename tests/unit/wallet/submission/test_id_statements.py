@@ -55,7 +55,7 @@ class Validators:
         self.forge_first_response = None
 
     async def connect(self):
-        self.wallet = await self.cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+        self.wallet = await self.cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
         for node in self.cluster.nodes:
             node.pruned = True
         await self.learn_epoch(None, None, 1)
@@ -164,7 +164,7 @@ async def test_lookup_is_repeated_if_the_validator_set_has_grown(
         return await respond_alone(node, request)
 
     if lists_one:
-        validators.wallet = await validators.cluster.start(settle_all, patience=LONG_TIMEOUTS)
+        validators.wallet = await validators.cluster.start(settle_all, timeouts=LONG_TIMEOUTS)
         validators.cluster.nodes.reverse()
     wallet, respond_alone = validators.wallet, validators.respond
     verifier = wallet.checker._verifier
@@ -230,7 +230,7 @@ async def test_use_is_not_ignored_if_validators_cannot_sign(validators):
 
 @pytest.mark.parametrize("signer_count", [0, 1, 2])
 async def test_only_listed_validator_needs_no_books(validators, monkeypatch, signer_count):
-    validators.wallet = wallet = await validators.cluster.start(settle_all, patience=LONG_TIMEOUTS)
+    validators.wallet = wallet = await validators.cluster.start(settle_all, timeouts=LONG_TIMEOUTS)
     validators.cluster.nodes.reverse()
     monkeypatch.setattr(BooksClient, "known", True)
     monkeypatch.setattr(BooksClient, "outcome", AsyncMock(side_effect=Unreachable("It is down.")))
@@ -242,7 +242,7 @@ async def test_only_listed_validator_needs_no_books(validators, monkeypatch, sig
 
 
 async def test_books_expose_the_only_listed_validator_if_it_relays_nothing(validators, monkeypatch):
-    validators.wallet = wallet = await validators.cluster.start(settle_all, patience=LONG_TIMEOUTS)
+    validators.wallet = wallet = await validators.cluster.start(settle_all, timeouts=LONG_TIMEOUTS)
     validators.cluster.nodes.reverse()
     monkeypatch.setattr(BooksClient, "known", True)
     monkeypatch.setattr(BooksClient, "outcome", AsyncMock(side_effect=Archived("It was paid.")))

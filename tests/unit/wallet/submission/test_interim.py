@@ -34,7 +34,7 @@ async def fake_cluster(tmp_path: Path) -> AsyncIterator[FakeCluster]:
 
 
 async def test_pay_does_not_return_interim_outcome_as_final(fake_cluster: FakeCluster) -> None:
-    wallet = await fake_cluster.start(queue_all, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(queue_all, timeouts=LONG_TIMEOUTS)
     with pytest.raises(OutcomeUnknown, match="as of height 1 it is queued") as exc_info:
         await wallet.pay(fake_cluster.creditor, "4.00", "USD", timeout_s=0.1)
     assert len(set(fake_cluster.submitted)) == 1
@@ -45,13 +45,13 @@ async def test_pay_does_not_return_interim_outcome_as_final(fake_cluster: FakeCl
 
 async def test_pay_waits_for_final_receipt(fake_cluster: FakeCluster) -> None:
     """One node keeps returning the interim receipt, while another has the final one."""
-    wallet = await fake_cluster.start(queue_all, settle_all, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(queue_all, settle_all, timeouts=LONG_TIMEOUTS)
     fake_cluster.nodes[1].ledger = type(fake_cluster.ledger)(fake_cluster.network, height=1)
     assert isinstance(await wallet.pay(fake_cluster.creditor, "4.00", "USD"), Settled)
 
 
 async def test_waiting_for_acceptance_returns_interim_outcome(fake_cluster: FakeCluster) -> None:
-    wallet = await fake_cluster.start(queue_all, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(queue_all, timeouts=LONG_TIMEOUTS)
     outcome = await wallet.pay(fake_cluster.creditor, "4.00", "USD", wait="accepted")
     assert isinstance(outcome, Interim)
     assert not is_final(outcome)
@@ -62,7 +62,7 @@ async def test_queued_payment_past_deadline_is_not_expired(fake_cluster: FakeClu
     receipt.
     """
     wallet = await fake_cluster.start(
-        queue_all, queue_all, queue_all, queue_all, patience=LONG_TIMEOUTS
+        queue_all, queue_all, queue_all, queue_all, timeouts=LONG_TIMEOUTS
     )
     with pytest.raises(OutcomeUnknown):
         await wallet.pay(fake_cluster.creditor, "4.00", "USD", id="INV-1", timeout_s=0.1)
@@ -74,18 +74,18 @@ async def test_queued_payment_past_deadline_is_not_expired(fake_cluster: FakeClu
 async def test_resolve_returns_interim_outcome_unless_given_transaction(
     fake_cluster: FakeCluster,
 ) -> None:
-    wallet = await fake_cluster.start(queue_all, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(queue_all, timeouts=LONG_TIMEOUTS)
     with pytest.raises(OutcomeUnknown):
         await wallet.pay(fake_cluster.creditor, "4.00", "USD", id="INV-1", timeout_s=0.1)
-    outcome = await wallet.resolve(wallet.account, "INV-1")
+    outcome = await wallet.fetch_outcome(wallet.account, "INV-1")
     assert isinstance(outcome, Interim)
     assert (outcome.state, outcome.reason) == ("queued", RejectReason.INSUFFICIENT_FUNDS)
     transaction = decode(fake_cluster.submitted[0])
     with pytest.raises(OutcomeUnknown, match="as of height 1 it is queued"):
-        await wallet.resolve(wallet.account, "INV-1", transaction=transaction, timeout_s=0.1)
+        await wallet.fetch_outcome(wallet.account, "INV-1", transaction=transaction, timeout_s=0.1)
     fake_cluster.ledger.receipts.clear()
     fake_cluster.ledger.add_block([fake_cluster.submitted[0]])
-    final_outcome = await wallet.resolve(
+    final_outcome = await wallet.fetch_outcome(
         wallet.account, "INV-1", transaction=transaction, timeout_s=TIMEOUT_S
     )
     assert isinstance(final_outcome, Settled)
@@ -94,17 +94,17 @@ async def test_resolve_returns_interim_outcome_unless_given_transaction(
 async def test_lagging_node_does_not_hide_final_outcome(
     fake_cluster: FakeCluster,
 ) -> None:
-    wallet = await fake_cluster.start(queue_all, settle_all, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(queue_all, settle_all, timeouts=LONG_TIMEOUTS)
     await wallet.pay(fake_cluster.creditor, "4.00", "USD", id="INV-1", wait="accepted")
     newer_ledger = fake_cluster.nodes[1].ledger = type(fake_cluster.ledger)(
         fake_cluster.network, height=1
     )
     newer_ledger.add_block([fake_cluster.submitted[0]])
-    assert isinstance(await wallet.resolve(wallet.account, "INV-1"), Settled)
+    assert isinstance(await wallet.fetch_outcome(wallet.account, "INV-1"), Settled)
 
 
 async def test_submit_many_reports_queued_payments_as_unknown(fake_cluster: FakeCluster) -> None:
-    wallet = await fake_cluster.start(queue_all, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(queue_all, timeouts=LONG_TIMEOUTS)
     first_outcome = await wallet.pay(
         fake_cluster.creditor, "4.00", "USD", id="INV-1", wait="accepted"
     )
@@ -119,7 +119,7 @@ async def test_reusing_id_of_queued_payment_gives_unknown_outcome(
     fake_cluster: FakeCluster,
 ) -> None:
     """A bare ID_TAKEN would encourage the payer to choose another id and pay twice."""
-    wallet = await fake_cluster.start(queue_all, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(queue_all, timeouts=LONG_TIMEOUTS)
     await wallet.pay(fake_cluster.creditor, "4.00", "USD", id="INV-1", wait="accepted")
     fake_cluster.nodes[0].manner = reject_with(RejectReason.ID_TAKEN)
     with pytest.raises(
@@ -132,7 +132,7 @@ async def test_receipt_with_inconsistent_finality_is_untrusted(fake_cluster: Fak
     """Bundle items skip some verifier checks, so this check is repeated when they are converted to
     outcomes.
     """
-    wallet = await fake_cluster.start(queue_all, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(queue_all, timeouts=LONG_TIMEOUTS)
     await wallet.pay(fake_cluster.creditor, "4.00", "USD", wait="accepted")
     (receipt,) = fake_cluster.ledger.receipts.values()
     assert isinstance(outcome_from_receipt(receipt), Interim)
@@ -145,10 +145,10 @@ async def test_waiting_for_outcome_reports_reused_id(fake_cluster: FakeCluster) 
     """The payer may reuse the id days later, and nodes report only the newest payment. The caller
     must not wait forever.
     """
-    wallet = await fake_cluster.start(settle_all, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(settle_all, timeouts=LONG_TIMEOUTS)
     newer = await wallet.pay(fake_cluster.creditor, "4.00", "USD", id="INV-1")
     assert isinstance(newer, Settled)
     older = dataclasses.replace(newer.reference, digest=TxDigest(bytes([7]) * 32))
     with pytest.raises(OutcomeUnknown, match="reused"):
-        await wallet.end_of(older)
-    assert await wallet.end_of(newer.reference) == newer
+        await wallet.wait_for_outcome(older)
+    assert await wallet.wait_for_outcome(newer.reference) == newer

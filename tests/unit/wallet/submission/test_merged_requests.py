@@ -69,7 +69,7 @@ def settled_amounts(outcomes: list[Any]) -> list[int]:
 
 
 async def test_concurrent_payments_share_request_and_id(fake_cluster: FakeCluster) -> None:
-    wallet = await fake_cluster.start(settle_all, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(settle_all, timeouts=LONG_TIMEOUTS)
     outcomes = await pay_all(fake_cluster, wallet)
     assert settled_amounts(outcomes) == list(range(1, COUNT + 1))
     assert (len(fake_cluster.submitted), len(fake_cluster.nodes[0].request_ids)) == (
@@ -84,12 +84,12 @@ async def test_single_payment_is_never_batched(
     fake_cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delattr(batching.Batcher, "submit")
-    wallet = await fake_cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     assert await wallet.pay(fake_cluster.creditor, "1.00", "USD", id="order-1")
 
 
 async def test_caller_request_id_reaches_node(fake_cluster: FakeCluster) -> None:
-    wallet = await fake_cluster.start(settle_all, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(settle_all, timeouts=LONG_TIMEOUTS)
 
     async def pay(name: str) -> str:
         with request_id(name):
@@ -115,7 +115,7 @@ async def test_refused_payment_does_not_affect_merged_payments(
         refused = {"state": "refused", "reason": reason.code}
         return [refused if whole_amount(raw) == COUNT else next(results) for raw in transactions]
 
-    wallet = await fake_cluster.start(*[refuse_last] * 4, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(*[refuse_last] * 4, timeouts=LONG_TIMEOUTS)
     *others, last = await pay_all(fake_cluster, wallet)
     assert settled_amounts(others) == list(range(1, COUNT))
     assert isinstance(last, error)
@@ -160,7 +160,7 @@ def respond_with_too_few_signatures(node: FakeNode, transactions: list[bytes]) -
 async def test_merged_payments_without_proof_are_resent_individually(
     fake_cluster: FakeCluster, merged: NodeBehavior
 ) -> None:
-    wallet = await fake_cluster.start(branch_on_merged(merged), patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(branch_on_merged(merged), timeouts=LONG_TIMEOUTS)
     assert settled_amounts(await pay_all(fake_cluster, wallet)) == list(range(1, COUNT + 1))
     assert (len(fake_cluster.submitted), len(set(fake_cluster.submitted))) == (
         2 * COUNT - ALONE,
@@ -176,7 +176,7 @@ async def test_possibly_accepted_payment_is_not_reported_refused(
     fake_cluster: FakeCluster, merged: NodeBehavior, error: type[Exception]
 ) -> None:
     behaviour = branch_on_merged(merged, refuse_with(RejectReason.FORBIDDEN))
-    wallet = await fake_cluster.start(behaviour, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(behaviour, timeouts=LONG_TIMEOUTS)
     errors = await pay_all(fake_cluster, wallet)
     assert {type(raised) for raised in errors[:ALONE]} == {Denied}
     assert {type(raised) for raised in errors[ALONE:]} == {error}
@@ -201,7 +201,7 @@ async def test_unreachable_nodes_raise_unreachable_error(fake_cluster: FakeClust
 async def test_merged_payments_wait_for_requested_state(
     fake_cluster: FakeCluster, manner: NodeBehavior, wait: str, state: type
 ) -> None:
-    wallet = await fake_cluster.start(manner, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(manner, timeouts=LONG_TIMEOUTS)
     assert {type(outcome) for outcome in await pay_all(fake_cluster, wallet, wait=wait)} == {state}
     assert len(fake_cluster.nodes[0].request_ids) == ALONE + 1
 
@@ -210,7 +210,7 @@ async def test_merged_requests_respect_size_limit(
     fake_cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(merged_requests, "MERGED_TRANSACTIONS_MAX", 4)
-    wallet = await fake_cluster.start(settle_all, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(settle_all, timeouts=LONG_TIMEOUTS)
     await pay_all(fake_cluster, wallet)
     assert len(fake_cluster.nodes[0].request_ids) == ALONE + 2
     wallet.endpoints.all[0].transactions_max = 2
@@ -235,7 +235,7 @@ def make_gated_behaviour() -> tuple[NodeBehavior, asyncio.Event, Callable[[], No
 
 async def test_cancelling_one_payment_does_not_affect_others(fake_cluster: FakeCluster) -> None:
     behaviour, arrived, release = make_gated_behaviour()
-    wallet = await fake_cluster.start(behaviour, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(behaviour, timeouts=LONG_TIMEOUTS)
     tasks = start_payments(fake_cluster, wallet)
     await asyncio.sleep(0)
     tasks.pop(ALONE).cancel()  # The call that opened the batch, before the batch is sent.
@@ -248,7 +248,7 @@ async def test_cancelling_one_payment_does_not_affect_others(fake_cluster: FakeC
 
 async def test_payment_with_short_timeout_is_not_merged(fake_cluster: FakeCluster) -> None:
     behaviour, arrived, release = make_gated_behaviour()
-    wallet = await fake_cluster.start(behaviour, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(behaviour, timeouts=LONG_TIMEOUTS)
     tasks = start_payments(fake_cluster, wallet)
     short_task = asyncio.create_task(wallet.pay(fake_cluster.creditor, "99.00", "USD", timeout_s=5))
     await arrived.wait()
@@ -262,7 +262,7 @@ async def test_closing_wallet_gives_unknown_outcome_for_merged_payments(
     fake_cluster: FakeCluster,
 ) -> None:
     behaviour, arrived, _ = make_gated_behaviour()
-    wallet = await fake_cluster.start(behaviour, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(behaviour, timeouts=LONG_TIMEOUTS)
     tasks = start_payments(fake_cluster, wallet)
     await arrived.wait()
     await wallet.close()
@@ -296,7 +296,7 @@ async def test_merged_id_lookups_find_earlier_payment(
         "tests.unit.wallet.fake_cluster.FakeNode",
         partial(FakeNode, supports_id_lookups=supports_lookups),
     )
-    wallet = await fake_cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     pay = partial(wallet.pay, fake_cluster.creditor, "1.00", "USD")
     await pay(id=f"order-{COUNT - 1}")
     fake_cluster.nodes[0].lags = nodes == "one lags"
@@ -315,7 +315,7 @@ async def test_one_validator_cannot_declare_merged_ids_unused(
     monkeypatch.setattr(
         "tests.unit.wallet.fake_cluster.FakeNode", partial(FakeNode, supports_id_lookups=True)
     )
-    wallet = await fake_cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     for node in fake_cluster.nodes[1:]:
         if trouble == "pruned":
             node.pruned, node.pruned_at = True, 1

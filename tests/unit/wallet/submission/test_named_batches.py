@@ -73,7 +73,7 @@ def test_line_with_a_retry_id_continues_that_chain(wallet_cli):
 async def test_retry_id_advances_only_past_failed_attempts(tmp_path):
     cluster = FakeCluster(small_network(), tmp_path)
     try:
-        wallet = await cluster.start(UNFUNDED, patience=LONG_TIMEOUTS)
+        wallet = await cluster.start(UNFUNDED, timeouts=LONG_TIMEOUTS)
         ids = []
         for manner in (UNFUNDED, UNFUNDED, settle_all, settle_all):
             cluster.nodes[0].manner = manner

@@ -15,7 +15,7 @@ from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Expired, Rejected, Settled
 from tallystick.wallet.core.signed_transaction import Signed
-from tallystick.wallet.errors import NotTaken, OutcomeUnknown
+from tallystick.wallet.errors import NotAccepted, OutcomeUnknown
 from tests.unit.wallet.fake_cluster import FakeCluster
 from tests.unit.wallet.fake_node import never_respond, settle_all
 from tests.unit.wallet.networks import NOW_MS, small_network
@@ -50,7 +50,7 @@ def sign_payment(wallet: Wallet, fake_cluster: FakeCluster, **changes: Any) -> S
 
 async def resolve_signed(wallet: Wallet, transaction: Signed, timeout_s: float = 5.0) -> Any:
     reference = transaction.reference
-    return await wallet.resolve(
+    return await wallet.fetch_outcome(
         reference.account, reference.id, transaction=transaction, timeout_s=timeout_s
     )
 
@@ -165,7 +165,9 @@ async def test_payments_resolve_after_outage_closes_many_windows(fake_cluster: F
 async def test_resolve_refuses_mismatched_transaction(fake_cluster: FakeCluster) -> None:
     wallet = await fake_cluster.start(settle_all)
     unordered = sign_payment(wallet, fake_cluster)
-    with pytest.raises(NotTaken, match="does not match the given"):
-        await wallet.resolve(unordered.reference.account, "INV-8", transaction=unordered)
-    with pytest.raises(NotTaken, match="does not match the given"):
-        await wallet.resolve(unordered.reference.account, "INV-7", bytes(32), transaction=unordered)
+    with pytest.raises(NotAccepted, match="does not match the given"):
+        await wallet.fetch_outcome(unordered.reference.account, "INV-8", transaction=unordered)
+    with pytest.raises(NotAccepted, match="does not match the given"):
+        await wallet.fetch_outcome(
+            unordered.reference.account, "INV-7", bytes(32), transaction=unordered
+        )

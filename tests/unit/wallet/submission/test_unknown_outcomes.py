@@ -40,16 +40,16 @@ def stop_after_first_response(wallet: Wallet, behaviour):
 async def test_unanswered_payment_that_may_be_held_raises_outcome_unknown(
     fake_cluster: FakeCluster,
 ) -> None:
-    wallet = await fake_cluster.start(reply_received, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(reply_received, timeouts=LONG_TIMEOUTS)
     fake_cluster.nodes[0].manner = stop_after_first_response(wallet, reply_received)
     with pytest.raises(OutcomeUnknown):
-        await wallet.pay(fake_cluster.creditor, "4.00", "USD", may_wait=True)
+        await wallet.pay(fake_cluster.creditor, "4.00", "USD", allow_hold=True)
 
 
 async def test_donation_with_unknown_outcome_reports_id_for_retry(
     fake_cluster: FakeCluster,
 ) -> None:
-    wallet = await fake_cluster.start(reply_received, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(reply_received, timeouts=LONG_TIMEOUTS)
     request = make_payment_request(fake_cluster, wallet, None, several=True)
     fake_cluster.nodes[0].manner = stop_after_first_response(wallet, reply_received)
     with pytest.raises(OutcomeUnknown) as exc_info:

@@ -44,7 +44,7 @@ async def make_wallet_with_books(fake_cluster: FakeCluster) -> tuple[Wallet, Fak
     """Return a wallet whose nodes have pruned old blocks, and a books service that has all
     blocks.
     """
-    node_wallet = await fake_cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    node_wallet = await fake_cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     books = FakeNode("books", fake_cluster.ledger, settle_all, None)
     entry = await books.start(fake_cluster.folder)
     fake_cluster.nodes.append(books)
@@ -55,7 +55,7 @@ async def make_wallet_with_books(fake_cluster: FakeCluster) -> tuple[Wallet, Fak
         file,
         fake_cluster.network.signers[1],
         token="t0ken",
-        patience=LONG_TIMEOUTS,
+        timeouts=LONG_TIMEOUTS,
         now_ms=lambda: fake_cluster.now_ms,
     )
     wallet.checker._member_pins = node_wallet.checker._member_pins
@@ -64,7 +64,7 @@ async def make_wallet_with_books(fake_cluster: FakeCluster) -> tuple[Wallet, Fak
 
 
 async def test_payment_is_not_repeated_after_id_reservation_ends(cluster: FakeCluster) -> None:
-    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    wallet = await cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     first = await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
     assert isinstance(first, Settled)
     cluster.now_ms += LATER_MS
@@ -76,7 +76,7 @@ async def test_different_payment_with_old_id_is_refused_before_sending(
     cluster: FakeCluster,
 ) -> None:
     """The ledger would accept the id again, so there can be no ID_TAKEN receipt."""
-    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    wallet = await cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
     cluster.now_ms += LATER_MS
     with pytest.raises(NotSent, match="used for another payment, so nothing was sent") as caught:
@@ -86,7 +86,7 @@ async def test_different_payment_with_old_id_is_refused_before_sending(
 
 async def test_earlier_rejection_is_flagged_with_advice(cluster: FakeCluster) -> None:
     wallet = await cluster.start(
-        *[reject_with(RejectReason.INSUFFICIENT_FUNDS)] * 4, patience=LONG_TIMEOUTS
+        *[reject_with(RejectReason.INSUFFICIENT_FUNDS)] * 4, timeouts=LONG_TIMEOUTS
     )
     first = await wallet.pay(cluster.creditor, "4.00", "USD", id="order-1001")
     repeated = await wallet.pay(cluster.creditor, "4.00", "USD", id="order-1001")
@@ -99,7 +99,7 @@ async def test_earlier_rejection_is_flagged_with_advice(cluster: FakeCluster) ->
 
 async def test_unused_id_needs_confirmation_by_two_validators(cluster: FakeCluster) -> None:
     """One validator is malicious or has been offline for days."""
-    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    wallet = await cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     first = await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
     cluster.nodes[0].lags = True
     outcome = await wallet.used_ids.outcome_ever(first.reference.account, first.reference.id)
@@ -110,7 +110,7 @@ async def test_unused_id_needs_confirmation_by_two_validators(cluster: FakeClust
 
 
 async def test_observers_do_not_count_toward_unused_id_quorum(cluster: FakeCluster) -> None:
-    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    wallet = await cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     first = await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
     observers = wallet.endpoints.ordered()[:2]
     pins = frozenset[bytes]().union(*(observer.entry.pins for observer in observers))
@@ -120,7 +120,7 @@ async def test_observers_do_not_count_toward_unused_id_quorum(cluster: FakeClust
 
 
 async def test_generated_id_is_not_looked_up(cluster: FakeCluster) -> None:
-    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    wallet = await cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     await wallet.pay(cluster.creditor, "4.00", "USD")
     assert [node.receipt_requests for node in cluster.nodes] == [0] * 4
 
@@ -176,7 +176,7 @@ async def test_gateway_finds_pruned_payment_in_its_database_while_books_service_
 async def test_payment_relies_on_ledger_id_reservation_without_books_service(
     cluster: FakeCluster,
 ) -> None:
-    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    wallet = await cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     for node in cluster.nodes:
         node.pruned = True
     result = await wallet.used_ids.outcome_ever(wallet.account, bytes(32))
@@ -188,7 +188,7 @@ async def test_payment_relies_on_ledger_id_reservation_without_books_service(
 async def test_inconclusive_lookup_from_one_validator_does_not_allow_payment(
     cluster: FakeCluster, says: str
 ) -> None:
-    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    wallet = await cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
     setattr(cluster.nodes[0], says, True)
     for node in cluster.nodes[1:]:
@@ -217,18 +217,18 @@ async def test_payment_is_not_repeated_if_books_service_reports_used_id_as_unuse
 async def test_idempotent_send_skips_payment_made_long_ago(
     cluster: FakeCluster,
 ) -> None:
-    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    wallet = await cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     first = await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
     original = decode(cluster.submitted[0])
     signed = wallet.sign(
         replace(original, valid_until_ms=original.valid_until_ms + LATER_MS, witnesses=())
     )
-    repeated = await wallet.send_unless_paid(signed)
+    repeated = await wallet.send_idempotent(signed)
     assert (repeated, repeated.settled_before, len(cluster.submitted)) == (first, True, 1)
 
 
 async def test_token_without_lookup_rights_can_still_pay(cluster: FakeCluster) -> None:
-    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    wallet = await cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     for node in cluster.nodes:
         node.denies = True
     assert isinstance(await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7"), Settled)
@@ -238,7 +238,7 @@ async def test_deadline_is_set_before_id_lookup(cluster: FakeCluster) -> None:
     """If the process is suspended between the check and signing, the transaction is already
     expired, so it cannot duplicate a payment made meanwhile.
     """
-    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    wallet = await cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     original_lookup = wallet.used_ids.outcome_ever
 
     async def look_up_then_suspend(*args: object) -> object:
@@ -254,7 +254,7 @@ async def test_deadline_is_set_before_id_lookup(cluster: FakeCluster) -> None:
 async def test_expired_attempt_returns_outcome_of_concurrent_payment(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    wallet = await cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     original_submit = wallet._submit_with_retries
 
     async def pay_then_expire(signed: Signed, *args: object) -> Expired:
@@ -273,7 +273,7 @@ async def test_used_id_in_pruned_block_raises_archived_error(cluster: FakeCluste
     """The node joined from a snapshot and has the transaction's position but not its body. Only a
     books service could supply the receipt.
     """
-    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    wallet = await cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     for node in cluster.nodes:
         node.pruned, node.pruned_at = True, 7
     with pytest.raises(Archived, match="reports that this id was used"):
@@ -288,7 +288,7 @@ async def test_used_id_in_pruned_block_raises_archived_error(cluster: FakeCluste
 async def test_wallet_warns_once_if_it_cannot_check_old_ids(
     cluster: FakeCluster, caplog, cause: str, has_own_history: bool, warning_count: int
 ) -> None:
-    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    wallet = await cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     wallet.used_ids.has_own_history = has_own_history
     for node in cluster.nodes:
         node.denies, node.pruned = cause == "denies", cause == "pruned"

@@ -17,7 +17,7 @@ from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Expired, Settled
-from tallystick.wallet.errors import BadFile, NotTaken, Unreachable
+from tallystick.wallet.errors import BadFile, NotAccepted, Unreachable
 from tallystick.wallet.transport.network_file import Balancer, NetworkFile
 from tests.unit.wallet.fake_cluster import SHORT_TIMEOUTS, FakeCluster, fake_cluster, make_transfer
 from tests.unit.wallet.fake_node import NodeBehavior, never_respond, refuse_with, settle_all
@@ -74,7 +74,7 @@ async def balanced_wallet(
             network_file,
             fake_cluster.network.signers[1],
             token="t0ken",
-            patience=SHORT_TIMEOUTS,
+            timeouts=SHORT_TIMEOUTS,
             now_ms=lambda: fake_cluster.now_ms,
         )
         wallet.checker._member_pins = direct.checker._member_pins
@@ -111,7 +111,7 @@ async def test_refusal_is_trusted_after_two_validators_agree(fake_cluster: FakeC
     async with balanced_wallet(
         fake_cluster, *[refuse_with(RejectReason.BAD_SIGNATURE)] * 4
     ) as wallet:
-        with pytest.raises(NotTaken) as exc_info:
+        with pytest.raises(NotAccepted) as exc_info:
             await wallet.pay(fake_cluster.creditor, "4.00", "USD")
     assert exc_info.value.reason is RejectReason.BAD_SIGNATURE
     assert sum(bool(node.asked) for node in fake_cluster.nodes) >= 2

@@ -15,8 +15,8 @@ from tallystick.wallet.transport.endpoints import (
     PATIENCE,
     SLOW_NODE_PROBE_S,
     Endpoints,
-    Patience,
     Silent,
+    Timeouts,
 )
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile, load_genesis
 from tallystick.wallet.transport.tls import Credentials
@@ -38,7 +38,7 @@ def default_order(endpoints: Endpoints) -> list[str]:
 
 def test_failed_node_is_tried_last_with_growing_backoff() -> None:
     clock = ManualClock()
-    nodes = Endpoints(build_entries(3), Credentials(), Patience(rest_s=1.0, rest_s_max=3.0), clock)
+    nodes = Endpoints(build_entries(3), Credentials(), Timeouts(rest_s=1.0, rest_s_max=3.0), clock)
     first = nodes.all[0]
     for rest_s in (1.0, 2.0, 3.0, 3.0):
         nodes.failed(first, "silent")
@@ -54,7 +54,7 @@ def test_failed_node_is_tried_last_with_growing_backoff() -> None:
 
 
 def test_node_with_earliest_backoff_end_is_tried_first() -> None:
-    nodes = Endpoints(build_entries(2), Credentials(), Patience(rest_s=1.0), ManualClock())
+    nodes = Endpoints(build_entries(2), Credentials(), Timeouts(rest_s=1.0), ManualClock())
     nodes.failed(nodes.all[0], "x")
     nodes.failed(nodes.all[0], "x")
     nodes.failed(nodes.all[1], "x")
@@ -247,7 +247,7 @@ async def test_connection_pool_timeout_does_not_penalize_node(
 
     node = FakeNode("busy", FakeLedger(small_network()), respond_when_released, 0)
     entry = await node.start(tmp_path)
-    nodes = Endpoints([entry, build_entries(1)[0]], Credentials(), Patience(connect_s=5.0))
+    nodes = Endpoints([entry, build_entries(1)[0]], Credentials(), Timeouts(connect_s=5.0))
     first = nodes.all[0]
 
     def call(timeout_s: float) -> Any:

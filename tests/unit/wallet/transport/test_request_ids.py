@@ -7,7 +7,7 @@ import pytest
 from tallystick import request_id
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.core.outcomes import Settled
-from tallystick.wallet.errors import NotTaken
+from tallystick.wallet.errors import NotAccepted
 from tests.unit.wallet.fake_cluster import FakeCluster, fake_cluster, make_transfer
 from tests.unit.wallet.fake_node import never_respond, refuse_with, settle_all
 
@@ -37,7 +37,7 @@ async def test_caller_can_set_request_id(fake_cluster: FakeCluster) -> None:
 
 async def test_error_carries_request_id(fake_cluster: FakeCluster) -> None:
     wallet = await fake_cluster.start(refuse_with(RejectReason.OVERLOADED))
-    with pytest.raises(NotTaken) as exc_info, request_id("order-4712"):
+    with pytest.raises(NotAccepted) as exc_info, request_id("order-4712"):
         await wallet.pay(fake_cluster.creditor, "4.00", "USD", timeout_s=0.1)
     assert exc_info.value.request_id == "order-4712"
 

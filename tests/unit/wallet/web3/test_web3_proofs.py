@@ -54,7 +54,7 @@ async def fetch_receipt(fake_cluster: FakeCluster, wallet: Wallet, has_proof: bo
 async def test_only_proven_receipt_is_returned_while_nodes_are_down(
     fake_cluster: FakeCluster,
 ) -> None:
-    wallet = await fake_cluster.start(settle_all, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(settle_all, timeouts=LONG_TIMEOUTS)
     await wallet.pay(fake_cluster.creditor, "4.00", "USD")
     await fake_cluster.nodes[0].stop()
     assert (await fetch_receipt(fake_cluster, wallet, has_proof=True))["status"] == "0x1"
@@ -63,7 +63,7 @@ async def test_only_proven_receipt_is_returned_while_nodes_are_down(
 
 
 async def test_held_payment_is_not_reported_as_failed(fake_cluster: FakeCluster) -> None:
-    wallet = await fake_cluster.start(queue_all, patience=LONG_TIMEOUTS)
+    wallet = await fake_cluster.start(queue_all, timeouts=LONG_TIMEOUTS)
     await wallet.pay(fake_cluster.creditor, "4.00", "USD", wait="accepted")
     with pytest.raises(Untrusted, match="held payment as final"):
         await fetch_receipt(fake_cluster, wallet, has_proof=True)
