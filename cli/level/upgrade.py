@@ -33,7 +33,6 @@ from tallystick.wallet.core.display_text import format_timestamp
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.upgrade_readiness import (
     REPLACE_SEED_COMMAND,
-    SEEDS_LEVEL,
     Readiness,
     ReadyAnswer,
 )
@@ -55,6 +54,8 @@ from tallystick.wallet.procedures.limit_rules import render_avoidable_rules_fix
 
 CONTROLS_LEVEL: Final = 4
 """The protocol level whose limit rows can replace the rules that a plain transfer avoids."""
+SEEDS_LEVEL: Final = 7
+"""The protocol level that makes the seeds in the genesis file replaceable."""
 
 
 async def send_upgrade(

@@ -35,9 +35,6 @@ from tallystick.wallet.core.payment_request import Share
 from tallystick.wallet.core.tx_builder import Terms, build_envelope, validate_encoding
 from tallystick.wallet.errors import NotSent, raises_sdk_errors
 
-LEVEL: Final = 5
-"""The protocol level that introduces these transactions."""
-
 Split: TypeAlias = (
     Mapping[AccountId, Decimal | str]
     | Mapping[str, Decimal | str]

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 from decimal import Decimal
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from tallystick.network.proofs.signing_limits import LimitUsage
 from tallystick.network.wire import bounds
@@ -11,9 +11,6 @@ from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.transactions import SetLimitSigners, SetSigningLimits, SigningLimit
 from tallystick.wallet.core.change_description import format_grouped_amount
 from tallystick.wallet.core.tx_builder import Terms
-
-SIGNERS_LEVEL: Final = 9
-"""The first at which an account can name the keys that may use its limits."""
 
 LimitAmounts: TypeAlias = Mapping[str, tuple[str | Decimal, str | Decimal]]
 """The amounts per payment and per 24 hours, by asset code."""

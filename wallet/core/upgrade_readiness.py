@@ -21,8 +21,6 @@ from tallystick.network.wire.transactions import Ready
 from tallystick.network.wire.vote_signing import ready_message
 from tallystick.wallet.errors import raises_sdk_errors
 
-SEEDS_LEVEL: Final = 7
-"""The first protocol level at which an account's seed can be replaced."""
 REPLACE_SEED_COMMAND: Final = "tallystick account replace-seed --as {bank}"
 
 LEVEL_FEATURES: Final[Mapping[int, tuple[str, ...]]] = {

@@ -12,8 +12,10 @@ from tallystick.network.proofs.governance_records import GOVERNOR
 from tallystick.network.wire import transactions as kinds
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import BankAction, ResolveAction, Transaction
+from tallystick.network.wire.transactions import Transaction
+from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.wallet.core.required_level import REQUIRED_LEVEL, describe_required_upgrade
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import NotFound, NotSent, OutcomeUnknown, WalletError
