@@ -5,7 +5,7 @@
     python hub.py balance IBAN
 
 You can kill it at any time. It commits each message together with its booking, and only then sends
-or acknowledges the message. Its bank needs `safe_refunds = true`, as in a new sandbox.
+or acknowledges the message.
 """
 
 import sqlite3

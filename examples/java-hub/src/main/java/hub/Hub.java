@@ -8,7 +8,7 @@ import java.util.List;
 import java.util.Map;
 
 /**
- * A payment hub for the sandbox. Its bank needs {@code safe_refunds = true}, as in a new sandbox.
+ * A payment hub for the sandbox.
  *
  * <p>You can kill it at any time. It commits each message together with its booking, and only then
  * sends or acknowledges the message.
