@@ -25,6 +25,7 @@ DIALECT_TESTS = tuple(
         "database/queries/test_query_plans.py",
         "database/store/",
         "database/test_migration_runner.py",
+        "database/test_upgrade_confirmation.py",
         "fraud/screening/test_hit_batches.py::test_restore",
         "fraud/screening/test_screener.py",
         "fraud/test_customer_scores.py::test_late_messages_raise_the_alerts_of_a_backtest",

@@ -183,7 +183,7 @@ class HubBank:
             for payment in payments
         ]
         now_ms = self.ledger.now_ms
-        scoring = self.handler.score_payments(raws, now_ms, assess=True, budget_s=TIMEOUT_S)
+        scoring = self.handler.score_payments(raws, now_ms, budget_s=TIMEOUT_S)
         self.ledger.seal(*await scoring)
         outcomes = self.ledger.seal(*raws)
         await self.catch_up()

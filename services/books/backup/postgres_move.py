@@ -24,8 +24,6 @@ from tallystick.services.database.generations.sql_views import create_views
 from tallystick.services.database.migration_runner import (
     has_pending_migrations,
     migrate,
-    read_required_revisions,
-    require_revision,
 )
 from tallystick.services.database.shard import load_shard, record_shard
 from tallystick.services.database.tables.ledger import FORMAT, define_generation_tables
@@ -121,8 +119,6 @@ def _move_store(
             if state == "current":
                 create_views(connection, tables)
         migrate(connection)
-        for revision in read_required_revisions(store):
-            require_revision(connection, revision)
         LEASES.create(connection, checkfirst=True)
 
     existing = set(inspect(target).get_table_names()) - KEYS.tables.keys()

@@ -198,7 +198,7 @@ class _Connection:
                 build_viewer(self.authenticate()), read_changes
             )
         except RpcError as error:
-            log.debug("subscription delayed", why=error.sentence)
+            log.debug("subscription delayed", why=error.message)
             await asyncio.sleep(RETRY_S)
             return
         for result in changes.found:

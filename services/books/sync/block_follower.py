@@ -63,8 +63,8 @@ from tallystick.services.database.blocks.block_ranges import (
     store_ranges,
 )
 from tallystick.services.database.blocks.certified_block import VerifiedRange
+from tallystick.services.database.generations.store_initialization import initialize_store
 from tallystick.services.database.generations.table_generations import (
-    initialize_books,
     read_generation_state,
 )
 from tallystick.services.database.migration_runner import check_migration_allowed
@@ -165,7 +165,7 @@ async def follow(
 
     async def prepare_and_index() -> None:
         await check_migration_allowed(database, config.migrate_at_start)
-        await write_when_reachable(database, initialize_books, genesis)
+        await write_when_reachable(database, initialize_store, genesis)
         await database.write(record_or_check_shard, genesis, config.banks)
         await lease.run_while_held(index)
 

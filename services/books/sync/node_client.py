@@ -158,7 +158,7 @@ class NodeConnections:
         try:
             balance = await self._reader.balance(AccountId(account))
         except WalletError as error:
-            raise NodeRequestError(error.sentence) from None
+            raise NodeRequestError(error.message) from None
         return ProvenBalances(balance.height, balance.minor)
 
     async def record(self, account: bytes) -> ProvenRecord:
@@ -168,7 +168,7 @@ class NodeConnections:
         try:
             return await self._reader.record(f"account/{account.hex()}", for_file=True)
         except WalletError as error:
-            raise NodeRequestError(error.sentence) from None
+            raise NodeRequestError(error.message) from None
 
     @property
     def names(self) -> Sequence[str]:
@@ -180,7 +180,7 @@ class NodeConnections:
         try:
             record = await self._reader.record(INCOMING_HEAD_KEY.decode())
         except WalletError as error:
-            raise NodeRequestError(error.sentence) from None
+            raise NodeRequestError(error.message) from None
         head = None if record.value is None else INCOMING_HEAD.decode(record.value)
         return head, record.block.header.height
 
@@ -298,7 +298,7 @@ def load_network_file(config: BooksConfig) -> NetworkFile:
     try:
         return NetworkFile.load(config.network)
     except BadFile as error:
-        raise OperationalError(error.sentence) from None
+        raise OperationalError(error.message) from None
 
 
 def select_nodes(network: NetworkFile, names: Sequence[str]) -> tuple[EndpointEntry, ...]:

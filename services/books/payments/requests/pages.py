@@ -213,5 +213,5 @@ async def _verify_payee(page_request: PageRequest, request: PaymentRequest) -> N
         if isinstance(request, PaymentRequest2) and request.split:
             await submitter.verify_split(request, token)
     except (Unreachable, Denied) as error:
-        detail = f"The payee cannot be verified right now. {error.sentence}"
+        detail = f"The payee cannot be verified right now. {error.message}"
         raise Refused(RejectReason.NOT_READY, detail) from None

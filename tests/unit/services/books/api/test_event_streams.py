@@ -169,7 +169,9 @@ def test_events_include_verifiable_receipts_on_request(streams: StreamFixture) -
         streams.pay(3)
         event = listener.read_data_event()
         assert event is not None
-        assert "receipt" not in event.document  # at level 1 it embeds the payer's totals
+        receipt = receipt_from_document(event.document["receipt"])
+        assert verifier.receipt(receipt).ok
+        assert receipt.findings is None  # they reveal the payer's totals
 
 
 def test_streams_work_on_both_databases(tmp_path: Path, url: str) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from decimal import Decimal
 
 import pytest
+from msgspec.structs import replace
 
 from tallystick.network.proofs.json_format import receipt_from_bytes
 from tallystick.network.proofs.verifier import Verifier
@@ -163,6 +164,8 @@ def test_receipts_fetched_by_position_and_by_id_match_and_verify(
     receipt = receipt_from_bytes(by_position.body)
     assert Verifier(day.fake_ledger.genesis).receipt(receipt).ok
     path = f"/v1/receipts/{receipt.outcome.account.hex()}/{receipt.outcome.id.hex()}"
-    assert harness.get(path, harness.bank(day.bob)).body == by_position.body
-    assert harness.get(path, harness.customer(day.bob)).code == "FORBIDDEN"
+    for_payers_bank = receipt_from_bytes(harness.get(path, harness.bank(day.bob)).body)
+    assert for_payers_bank.findings is not None
+    assert replace(for_payers_bank, findings=None) == receipt
+    assert harness.get(path, harness.customer(day.bob)).body == by_position.body
     assert harness.get(path, harness.bank(day.carol)).code == "FOREIGN_ACCOUNT"

@@ -7,14 +7,14 @@ from itertools import count
 from types import SimpleNamespace
 
 import pytest
-from sqlalchemy import NullPool, create_engine, text
+from sqlalchemy import text
 
 from tallystick.cli.bank.operations import move_database
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank import database_move
 from tallystick.services.books.backup import postgres_move
 from tallystick.services.books.backup.key_reconciliation import prepare_databases
-from tallystick.services.database.migration_runner import read_required_revisions, require_revision
+from tallystick.services.database.migration_runner import read_required_revisions
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.store import payment_references as references
 from tallystick.services.personal_data.vault import open_vault
@@ -89,8 +89,7 @@ def test_interrupted_move_completes_and_never_leaves_two_writable_copies(
     payment_count = bank.run(read_data)
     with closing(sqlite3.connect(bank.file)) as store, store:
         store.execute("insert into sqlite_sequence values ('compliance_alerts', 41)")
-    with create_engine(f"sqlite:///{bank.file}", poolclass=NullPool).begin() as connection:
-        require_revision(connection, "payees")
+    required = bank.run(lambda connection, _: read_required_revisions(connection))
     late_process = sqlite3.connect(bank.file)  # it takes its first lock after the move
     for step in (
         (postgres_move, "forbid_writes", 2),
@@ -106,7 +105,7 @@ def test_interrupted_move_completes_and_never_leaves_two_writable_copies(
     bank.move()
 
     assert bank.run(read_data) == payment_count > 0
-    assert bank.run(lambda connection, _: read_required_revisions(connection)) == {"payees"}
+    assert bank.run(lambda connection, _: read_required_revisions(connection)) == required != set()
     next_alert = text("select nextval('compliance_alerts_number_seq')")
     assert bank.run(lambda connection, _: connection.scalar(next_alert)) == 42
     assert f'# ours\ndatabase = "{urls[0]}"' in (bank.folder / "bank.toml").read_text()

@@ -90,7 +90,7 @@ async def test_logs_are_filtered_by_account_asset_and_height(
                 (item.payer, item.payee, item.asset, item.issued) == (alice, bob, "USD", False)
             ),
         ),
-        (LogQuery(3, 5), lambda item: 3 <= item.height <= 5),
+        (LogQuery(12, 14), lambda item: 12 <= item.height <= 14),
     ):
         logs = await read_ledger(books, EVERYTHING, "transfers", query)
         assert logs == [item for item in all_logs if matches(item)]

@@ -26,7 +26,7 @@ from tallystick.services.database.tables.ledger import FORMAT
 from tallystick.services.database.tables.permanent import GENERATIONS
 from tallystick.services.sql.connections import Database, open_database
 from tests.books.block_ranges import iter_encoded_ranges
-from tests.books.ledgers import FakeLedger, build_random_ledger
+from tests.books.ledgers import UPGRADE_BLOCKS, FakeLedger, build_random_ledger
 from tests.books.postgres import Server
 
 
@@ -203,7 +203,7 @@ async def test_rebuild_holds_a_bounded_number_of_empty_blocks(
     database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ledger, batch_sizes, write = FakeLedger(), [], BlockWriter.write
-    for _ in range(200):
+    for _ in range(200 - UPGRADE_BLOCKS):
         ledger.seal()
     await database.write(initialize_books, ledger.genesis)
     await database.write(index_ranges, BlockWriter(), verify_ranges(ledger))

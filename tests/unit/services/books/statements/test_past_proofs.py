@@ -19,10 +19,12 @@ from tallystick.services.database.queries.statements import fetch_statement_tota
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.sql.connections import Database
 from tallystick.wallet.history.receipt_checks import check_period
-from tests.books.ledgers import ALDER, FakeLedger, load_books
+from tests.books.ledgers import ALDER, UPGRADE_BLOCKS, FakeLedger, load_books
 from tests.unit.network.proofs.sample_statement import get_fixture
 
 BANK = Viewer("Alder Bank", participant=ALDER)
+FIRST_HEIGHT = UPGRADE_BLOCKS + 5
+"""The block after the one that funds Alice."""
 
 
 async def test_past_period_is_proven_by_replaying_blocks(database: Database) -> None:
@@ -30,8 +32,8 @@ async def test_past_period_is_proven_by_replaying_blocks(database: Database) -> 
     books = await load_books(database, fake_ledger)
     last_height = len(fake_ledger.blocks) - 2
     with pytest.raises(Refused, match="No proofs are stored for this account yet"):
-        await build_proven_statement(books, BANK, account, 5, last_height)
-    await database.write_durably(add_proof_job, account, 5, last_height)
+        await build_proven_statement(books, BANK, account, FIRST_HEIGHT, last_height)
+    await database.write_durably(add_proof_job, account, FIRST_HEIGHT, last_height)
     progress: list[tuple[int, int]] = []
     assert (
         await generate_proofs(
@@ -39,17 +41,19 @@ async def test_past_period_is_proven_by_replaying_blocks(database: Database) -> 
         )
         > 2
     )
-    proven = await build_proven_statement(books, BANK, account, 5, last_height)
+    proven = await build_proven_statement(books, BANK, account, FIRST_HEIGHT, last_height)
     verification = verify_statement(proven, fake_ledger.genesis)
     assert verification.ok, verification
     begin, end = (proven.records[index].block.header.height for index in (0, -1))
-    assert (begin, end) == (4, last_height)
-    indexed_totals = await books.run_query(fetch_statement_totals, BANK, account, 5, last_height)
+    assert (begin, end) == (FIRST_HEIGHT - 1, last_height)
+    indexed_totals = await books.run_query(
+        fetch_statement_totals, BANK, account, FIRST_HEIGHT, last_height
+    )
     assert {total.asset: total.closing_minor for total in compute_asset_totals(proven)} == {
         total.asset.code: total.closing_minor for total in indexed_totals
     }
     assert progress[-1] == (last_height, last_height)
-    job = await database.read(find_proof_job, account, 5, last_height)
+    job = await database.read(find_proof_job, account, FIRST_HEIGHT, last_height)
     assert job is not None
     assert not job.is_open
     assert await generate_proofs(database, fake_ledger.genesis) == 0, "nothing is left to be made"
@@ -58,15 +62,15 @@ async def test_past_period_is_proven_by_replaying_blocks(database: Database) -> 
 async def test_statement_can_start_at_genesis(database: Database) -> None:
     fake_ledger, account = get_fixture().fake_ledger, get_fixture().alice.account
     books = await load_books(database, fake_ledger)
-    await database.write_durably(add_proof_job, account, 1, 9)
+    await database.write_durably(add_proof_job, account, 1, FIRST_HEIGHT + 4)
     await generate_proofs(database, fake_ledger.genesis)
-    proven = await build_proven_statement(books, BANK, account, 1, 9)
+    proven = await build_proven_statement(books, BANK, account, 1, FIRST_HEIGHT + 4)
     assert proven.records[0].value is None, "the account did not exist yet"
     assert verify_statement(proven, fake_ledger.genesis).ok
 
 
 async def test_first_day_is_covered_if_account_was_funded_in_block_1(database: Database) -> None:
-    fake_ledger = FakeLedger()
+    fake_ledger = FakeLedger(level=1)  # at a later level, block 1 is an upgrade
     root = fake_ledger.get_root_holder(ALDER)
     fake_ledger.seal(fake_ledger.make_issue(root, 5_00))
     fake_ledger.seal(fake_ledger.make_issue(root, 2_00))

@@ -107,10 +107,10 @@ async def test_unauthorized_or_unavailable_statement_is_refused(
     assert (await get_refusal(build_proven_statement(books, BANK, account, 6, 5)))[
         0
     ] is RejectReason.BAD_REQUEST
-    too_late = await get_refusal(build_proven_statement(books, BANK, account, 5, last_height + 1))
-    assert (too_late[0], "from block 1 to" in too_late[1]) == (RejectReason.NOT_FOUND, True)
+    too_late = await get_refusal(build_proven_statement(books, BANK, account, 14, last_height + 1))
+    assert (too_late[0], "from block 10 to" in too_late[1]) == (RejectReason.NOT_FOUND, True)
     monkeypatch.setattr(statement_proofs, "PAYMENTS_MAX", 3)
-    assert (await get_refusal(build_proven_statement(books, BANK, account, 5, last_height)))[
+    assert (await get_refusal(build_proven_statement(books, BANK, account, 14, last_height)))[
         0
     ] is RejectReason.OVERSIZED
     bob = get_fixture().bob.account
@@ -131,9 +131,9 @@ async def test_proof_gap_during_which_the_account_paid_is_reported(database: Dat
 
     await database.write(delete_proofs)
     reason, message = await get_refusal(
-        build_proven_statement(books, BANK, account, 2, len(get_fixture().fake_ledger.blocks))
+        build_proven_statement(books, BANK, account, 11, len(get_fixture().fake_ledger.blocks))
     )
-    assert (reason, "within 24 hours after block 1" in message) == (RejectReason.NOT_FOUND, True)
+    assert (reason, "within 24 hours after block 10" in message) == (RejectReason.NOT_FOUND, True)
 
 
 async def test_proofs_are_collected_only_for_enabled_accounts(

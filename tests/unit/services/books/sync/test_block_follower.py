@@ -184,16 +184,17 @@ async def test_fork_stops_follower_and_stores_both_blocks(
 ) -> None:
     main_chain, fork = FakeLedger(), FakeLedger()
     main_chain.seal(main_chain.make_open_account(ALDER, 500))
+    fork_height = main_chain.ledger.height
     async with running_follower(database, main_chain, [HonestNode(main_chain)]):
-        await wait_for_height(database, 1)
+        await wait_for_height(database, fork_height)
     for _ in range(3):
         fork.seal()
     for _ in range(2):  # also after a restart
         async with running_follower(database, main_chain, [HonestNode(fork, "bank-b")]):
             message = await wait_for_alert(database, BooksAlertKind.TWO_BLOCKS)
-            assert "two blocks at height 1" in message
+            assert f"two blocks at height {fork_height}" in message
             assert "bank-b" in message
-    assert await database.read(read_height) == 1
+    assert await database.read(read_height) == fork_height
     await assert_all_blocks_stored(database, main_chain)
     count = await database.read(
         lambda connection: connection.scalar(select(func.count()).select_from(RECORDS))

@@ -113,7 +113,7 @@ def test_certified_fork_is_distinguished_from_forgery() -> None:
     verifier = build_verifier(main_chain)
     verifier.verify_next_range(next(iter_encoded_ranges(main_chain)))
     with pytest.raises(DivergentHistory):
-        verifier.verify_next_range(bytes(build_range_response(fork, 2).run))
+        verifier.verify_next_range(bytes(build_range_response(fork, fork.ledger.height).run))
     proof = bytes(build_range_response(fork, 1).run)
     assert verifier.is_conflicting_range(proof)
     certificate = replace(BLOCK_RUN.decode(proof).certificate, view=7)

@@ -20,7 +20,8 @@ def build_ranges(count: int) -> list[FetchedRange]:
     """Return `count` block ranges, each a single block with two payments."""
     fake_ledger, ranges = FakeLedger(), list[FetchedRange]()
     alice, bob = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
-    verifier = BlockRangeVerifier(fake_ledger.genesis, 0, fake_ledger.ledger.link)
+    verifier = BlockRangeVerifier(fake_ledger.genesis, 0, fake_ledger.blocks[0].header.parent_link)
+    verifier.verify_next_range(next(iter_encoded_ranges(fake_ledger)))
     for _ in range(count):
         fake_ledger.seal(
             fake_ledger.make_transfer(alice, bob, 1), fake_ledger.make_transfer(bob, alice, 1)

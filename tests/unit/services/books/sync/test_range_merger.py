@@ -26,11 +26,11 @@ from tallystick.services.database.shard import record_or_check_shard
 from tallystick.services.database.tables.permanent import RECORDS
 from tallystick.services.database.visibility import Viewer
 from tests.books.block_ranges import iter_encoded_ranges
-from tests.books.ledgers import ALDER, FakeLedger
+from tests.books.ledgers import ALDER, UPGRADE_BLOCKS, FakeLedger
 from tests.books.migrated_schema import initialize_from_template
 from tests.unit.services.books.sync.followers import replica_with_two_changes
 
-MERGED_SPANS = [(1, 64), (65, 69), (71, 100), (101, 148)]
+MERGED_SPANS = [(10, 73), (74, 78), (80, 100), (101, 148)]
 """They end at the size limit, a payment, the end of a batch and the recent blocks."""
 
 
@@ -42,10 +42,10 @@ def _shrink_limits(monkeypatch):
 
 @cache
 def build_quiet_ledger() -> FakeLedger:
-    """Return 150 blocks, of which only block 70 has a transaction."""
+    """Return 150 blocks, of which only the upgrades and block 79 have a transaction."""
     ledger = FakeLedger()
-    for height in range(1, 151):
-        if height == 70:
+    for height in range(UPGRADE_BLOCKS + 1, 151):
+        if height == 79:
             ledger.seal(ledger.make_issue(ledger.get_root_holder(ALDER), 100))
         else:
             ledger.seal()
@@ -134,9 +134,9 @@ async def test_merging_resumes_after_a_gap_at_the_next_range_with_peaks(database
     ledger = build_quiet_ledger()
     singles, pairs = fetch_ranges(ledger), fetch_ranges(ledger, 2)
     await fill_books(database, ledger, [*singles[:120], pairs[60], *singles[122:]])
-    gap = delete(RECORDS).where(RECORDS.c.last.between(11, 19))
+    gap = delete(RECORDS).where(RECORDS.c.last.between(21, 29))
     await database.write(lambda connection: connection.execute(gap).rowcount)
-    assert await database.write(merge_all) == [(1, 10), (121, 148)]
+    assert await database.write(merge_all) == [(10, 20), (121, 148)]
 
 
 async def test_batch_ends_at_its_size_limit(database, monkeypatch):
@@ -147,7 +147,7 @@ async def test_batch_ends_at_its_size_limit(database, monkeypatch):
 
 async def test_feed_pages_and_fork_evidence_are_kept(database):
     ledger, pages = build_quiet_ledger(), []
-    for record in ledger.records[:8]:
+    for record in ledger.records[: UPGRADE_BLOCKS + 8]:
         block = FeedBlock(record.header, record.result, (0, 0), (), (), ())
         page = FeedPage(1, ALDER, (block,), record.certificate, b"", None)
         pages.append(VerifiedRange(FEED_PAGE.encode(page), blocks_from_page(page), None))

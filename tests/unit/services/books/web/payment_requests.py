@@ -1,7 +1,7 @@
 """Builds a signed payment request for the payment pages."""
 
 from tallystick.network.wire.eip712 import Digester, Domain
-from tallystick.wallet.core.payee_credential import Badge, credential_digest
+from tallystick.wallet.core.payee_credential import PayeeCredential, credential_digest
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.keys.signers import LocalSigner
@@ -19,7 +19,9 @@ def make_payment_request(
     digester = Digester(Domain(terms.chain, terms.genesis_hash))
     badge_fields = day.bob.account, BIRCH, "Bob", day.fake_ledger.now_ms // 1_000 + 10**7
     key = LocalSigner(derive_spend_key(day.fake_ledger.get_root_holder(BIRCH).key).secret)
-    badge = Badge(*badge_fields, (key.sign(credential_digest(digester, *badge_fields), None),))
+    badge = PayeeCredential(
+        *badge_fields, (key.sign(credential_digest(digester, *badge_fields), None),)
+    )
     until_s = created_s + 86_400
     return PaymentRequest(
         1,

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from tallystick.common.errors import OperationalError
+from tallystick.network.proofs.receipts import receipt_from_bytes
 from tallystick.services.database.node_status import NodeState, store_node_states
 from tests.books.ledgers import ALDER, BIRCH, EverydayScenario, FakeLedger, build_everyday_scenario
 from tests.books.page_client import PageClient, PageResponse, PagesHarness
@@ -93,7 +94,7 @@ def test_payee_side_never_sees_rejection_reason(
     settled_path = f"/payments/{format_place(scenario, 'SETTLED')}"
     assert "Download receipt" in birch.open(settled_path).text
     assert "Download receipt" not in customer.open(settled_path).text
-    assert customer.open(f"{settled_path}/receipt").status == 403
+    assert receipt_from_bytes(customer.download(f"{settled_path}/receipt")).findings is None
 
 
 PATHS = (
@@ -306,8 +307,9 @@ def test_supervisor_home_lists_unhealthy_validators_first(
     text = supervisor.open("/").text
     assert "1 of 4 validators is online" in text
     validators_text = text[text.index("Validator Status") :]
+    online_at = validators_text.index(f"Online block {height}")
     for phrase in ("Behind by 3 blocks", "Unreachable since 09:00:07.", "Halted It halted"):
-        assert 0 < validators_text.index(phrase) < validators_text.index("Online block 14"), phrase
+        assert 0 < validators_text.index(phrase) < online_at, phrase
 
 
 def test_payment_page_waits_for_min_height(tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NewAsset, NewLimit
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.core.payee_credential import Badge
+from tallystick.wallet.core.payee_credential import PayeeCredential
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import NotAccepted, NotSent, OutcomeUnknown, Unreachable
@@ -44,7 +44,7 @@ class FakeNodes:
     received: list[Signed] = field(default_factory=list)
     of_badges: Exception | None = None
 
-    async def verify_payee_credential(self, badge: Badge, token: str) -> None:
+    async def verify_payee_credential(self, badge: PayeeCredential, token: str) -> None:
         assert token
         if self.of_badges is not None:
             raise self.of_badges
@@ -185,7 +185,7 @@ def test_unverified_payee_credential_is_not_shown_or_paid(
     monkeypatch.setattr(nodes, "of_badges", error)
     form = hidden_fields(alice.open("/pay")) | {"request": str(make_payment_request(day, 1_250))}
     page = alice.post(path, form | {"payer": day.alice.account.hex()})
-    assert (page.status, getattr(error, "detail", error.sentence) in page.text) == (400, True)
+    assert (page.status, getattr(error, "detail", error.message) in page.text) == (400, True)
     assert ("Bob" in page.html, "data-typed" in page.html) == (False, False)
 
 

@@ -35,7 +35,7 @@ def test_statement_page_generates_proofs_for_past_day(
     (link,) = page.links(f"{path}/proofs")
     assert "Generate proofs" in page_client.open(link).text
     assert page_client.send(link).status == 303
-    assert "Replayed 0 of 5 blocks" in page_client.open(link).text
+    assert "Replayed 0 of 14 blocks" in page_client.open(link).text
     pages.run(generate_proofs(pages.database, day.fake_ledger.genesis))
     (file,) = page_client.open(link).links(f"{path}/proven")
     statement = statement_from_bytes(page_client.download(file))

@@ -15,6 +15,7 @@ def index_and_read_cache_kb(connection, blocks) -> int:
 async def test_cache_is_small_from_a_quiet_batch_until_the_next_payment(tmp_path):
     ledger, database, sizes_kb = FakeLedger(), SqliteDatabase(tmp_path / "books.sqlite"), []
     await initialize_from_template(database, ledger.genesis)
+    await database.write(BlockWriter().write, ledger.blocks)
     for count in (QUIET_BLOCKS_MIN - 1, QUIET_BLOCKS_MIN, 1):
         for _ in range(count):
             ledger.seal()
