@@ -16,7 +16,8 @@ from tallystick.services.fraud.screening.enforcement import Control, HitEnforcem
 from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
 from tallystick.services.fraud.screening.list_import import import_list
 from tests.books.ledgers import ALDER, AccountHolder
-from tests.books.page_client import PageClient, PagesHarness
+from tests.books.page_client import PageClient, PageResponse, PagesHarness
+from tests.books.reviewers import REVIEWERS, submit_signed
 from tests.books.settlement import build_settlement_scenario
 from tests.unit.services.books.web.fake_bank import FakeBank
 from tests.unit.services.fraud.screening.screening_bank import ScreeningBank
@@ -32,6 +33,7 @@ class HitBank(FakeBank):
     def start(self, harness: PagesHarness) -> None:
         self.harness, self.entries = harness, []
         self.screening = ScreeningBank(self.fake_ledger, harness.books, harness.vault)
+        harness.run(self.screening.start_log())
         self.restart_service()
 
     def restart_service(self) -> None:
@@ -115,16 +117,22 @@ class HitBank(FakeBank):
                     return f"/cases/{summary['number']}", hit
         raise LookupError(name)
 
-    def decide(self, name: str, action: str, user: str = "anna.keller", **fields: str):
+    def decide(self, name: str, action: str, user: str = "", **fields: str) -> PageResponse:
+        """Make a decision as `user`, or else as all the reviewers whom it needs."""
         path, hit = self.find_hit(name)
         form = {"action": action, "alert": hit["alerts"][0], "text": "Checked."} | fields
-        return self.sign_in(user).send(path, **form)
+        reviewers = list(REVIEWERS)[: 1 if action == "confirm_hit" else 2]
+        for reviewer in [user] if user else reviewers:
+            response = submit_signed(self.sign_in(reviewer), reviewer, path, **form)
+            if response.status != 303:
+                break
+        return response
 
 
 @contextmanager
 def open_hit_bank(folder: Path, url: str = "", level: int = NEWEST) -> Iterator[HitBank]:
     """Yield a bank at `level` whose controls and pending payments have survived every upgrade since
-    level 5.
+    level 5. A test passes an older level only to store history before it upgrades the ledger.
     """
     bank = HitBank(build_settlement_scenario(level=5))
     bank.fake_ledger.upgrade_to(level)

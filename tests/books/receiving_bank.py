@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from os import urandom
 from pathlib import Path
 
-from tallystick import LocalSigner
+from sqlalchemy import delete, insert
+
 from tallystick.contracts.protocol_levels import NEWEST
-from tallystick.deploy.bank.signing_setup import update_log
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.message_commitment import message_root
 from tallystick.network.proofs.receipts import Status
@@ -17,8 +17,8 @@ from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Attest, NewRole, Subject
 from tallystick.network.wire.transactions.controls import POSSIBLE_MATCH, Assessment, LimitSet
-from tallystick.services.compliance.screening.policy import Settings
 from tallystick.services.compliance.screening.requests import add_requests
+from tallystick.services.database.tables.gateway import GATEWAY
 from tallystick.services.database.time_zones import UTC
 from tallystick.services.fraud.screening.enforcement import VALID_MS
 from tallystick.services.iso.delivery.inbound_delivery import InboundDelivery
@@ -36,6 +36,7 @@ from tallystick.services.iso.screening.returned_parties import read_originals
 from tallystick.services.iso.screening.screener import start_screening
 from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.iso.store.interbank_store import Key, NewMessage, Side, State
+from tallystick.services.iso.store.own_accounts import OwnAccounts
 from tallystick.services.iso.store.stored_messages import decrypt_messages
 from tests.books.hit_bank import HitBank, open_hit_bank
 from tests.books.ledgers import ALDER, BIRCH, AccountHolder
@@ -81,6 +82,13 @@ class ReceivingBank:
         role = NewRole("settlement-account", self.account.account, 0, ZERO)
         rows = LimitSet("USD", 0, self.account.account, (SCREENING_ROW,), ZERO)
         self.scenario.seal("role", self.scenario.make_policy_change(ALDER, rows, roles=(role,)))
+        owner = {"bank": ALDER, "account": self.account.account, "holder": b"", "renewed_ms": 0}
+
+        def store_owner(connection):
+            connection.execute(delete(GATEWAY))
+            connection.execute(insert(GATEWAY).values(number=1, **owner))
+
+        self.run(self.database.write(store_owner))
 
     def restart(self, uses_folders: bool = True) -> None:
         """Create the in-memory state of both services, as new processes would."""
@@ -88,22 +96,17 @@ class ReceivingBank:
         self.bank.screening.restart()
         self.run(self.bank.screening.screener.reload_lists())
         self.bank.restart_service()
-        self.screening = self.run(start_screening(self.database, self.vault, ALDER, True))
+        self.screening = self.run(start_screening(self.database, self.vault, ALDER))
         self.outbox = Outbox(self.database, clock, self.folder if uses_folders else None)
-        gate = self.screening.gate
-        self.delivery = InboundDelivery(books, self.vault, self.outbox, WRITER, print, gate, clock)
+        gate, own_accounts = self.screening.gate, OwnAccounts(ALDER, frozenset())
+        self.delivery = InboundDelivery(
+            books, self.vault, self.outbox, WRITER, print, gate, own_accounts, clock
+        )
         self.search = LostMessages(books, self.vault, None, ALDER, 5, (), clock)
         stored = StoredMessages(self.vault, ALDER, self.account.account)
         self.reporter = Reporter(books, ALDER, WRITER, UTC, stored)
         intake = Intake(self.database, self.vault, clock, UTC)
         self.returns = OrderedReturns(self.reporter, self.vault, intake, lambda: None, clock)
-
-    def enforce_four_eyes(self) -> None:
-        screener, settings = self.bank.screening.screener, Settings(four_eyes=True)
-        keys = {name: LocalSigner.generate().key for name in ("olga", "omar")}
-        write = self.database.write_durably(update_log, self.vault, ALDER, settings, keys, "")
-        screener.signatures._pins = {str(ALDER): self.run(write)}
-        self.run(screener.reload_lists())
 
     def announce(self, debtor: str, payee: AccountHolder | None = None, edit=str) -> Incoming:
         """Receive the message of a payment that has not been submitted yet."""
@@ -211,7 +214,7 @@ class ReceivingBank:
         path, _ = self.bank.find_hit(name)
         return next(iter(self.bank.read_json(f"/v1{path}")["stopped_payments"]), None)
 
-    def decide_payment(self, name: str, action: str, user: str = "anna.keller"):
+    def decide_payment(self, name: str, action: str, user: str = ""):
         return self.bank.decide(name, action, user, alert=self.read_payment(name)["alert"])
 
     def close_case(self, name: str, outcome: str = "sanctions_match"):

@@ -109,11 +109,6 @@ def list_gateway_accounts(connection: Connection) -> set[bytes]:
     return set(connection.scalars(_GATEWAY_ACCOUNTS))
 
 
-def incoming_request_key(position: int) -> bytes:
-    """Return the key of the request for a payment that the bank has received."""
-    return position.to_bytes(8)
-
-
 def inbound_message_key(payer: bytes, payment_id: bytes) -> bytes:
     """Return the key of the request for a message that is screened before it is delivered."""
     return payer + payment_id + _INBOUND

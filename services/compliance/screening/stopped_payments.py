@@ -9,7 +9,7 @@ its hits are cleared or officers return it:
 The fraud service makes the changes that depend on the ledger, and the gateway sends the return.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from typing import Final, Literal, NamedTuple
 
 from sqlalchemy import ColumnElement, Connection, bindparam, insert, select, update
@@ -130,14 +130,3 @@ def load_payment_hit_states(
     """Return the state of each hit on a payment, by the hit's id."""
     rows = connection.execute(_HIT_STATES, {"digest": payment.digest})
     return {row.id: row.state for row in rows if row.bank == payment.bank}
-
-
-def find_undecided_ids(connection: Connection, payer: bytes, ids: Collection[bytes]) -> set[bytes]:
-    """Return those of an account's payment ids that have an open hit."""
-    query = select(BLOCKED.c.payment).join(HITS, BLOCKED.c.hit == HITS.c.id)
-    query = query.where(BLOCKED.c.payer == payer, HITS.c.state.not_in(("cleared", "confirmed")))
-    return {
-        payment_id
-        for batch in batched(ids)
-        for payment_id in connection.scalars(query.where(BLOCKED.c.payment.in_(batch)))
-    }

@@ -17,14 +17,12 @@ from tallystick.services.fraud.payment_record import (
     ObservedPayment,
     PaymentResult,
 )
-from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS
 from tallystick.services.fraud.synthetic.normal_activity import generate_legitimate_day
 from tallystick.services.fraud.synthetic.population import (
     THRESHOLD_MINOR,
     Pattern,
     PaymentAttempt,
     Population,
-    generate_population,
 )
 
 BEGIN_MS: Final = 1_798_761_600_000
@@ -32,23 +30,6 @@ BEGIN_MS: Final = 1_798_761_600_000
 BLOCK_MS: Final = 500
 INSUFFICIENT_FUNDS_RATE: Final = 0.004
 """The fraction of payments that are rejected for insufficient funds."""
-
-
-def generate_payments(
-    seed: int,
-    days: int = 30,
-    people: int = 600,
-    patterns: Mapping[str, Pattern] = TRAINING_PATTERNS,
-    cases_a_day: float = 1.5,
-) -> list[LabelledPayment]:
-    """Simulate a population of customers and businesses, and return their labelled payments,
-    legitimate and fraudulent, in ledger order.
-
-    `cases_a_day` is the average number of fraud incidents per day.
-    """
-    rng = Random(seed)
-    population = generate_population(rng, f"practice {seed}", people, days)
-    return simulate_days(rng, population, days, patterns, cases_a_day)
 
 
 def simulate_days(

@@ -7,7 +7,6 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
 import msgspec
-from msgspec.structs import replace
 from sqlalchemy import select
 
 from tallystick.network.proofs.governance_records import ScoreRule
@@ -29,11 +28,9 @@ from tests.books.held_payment_scenario import people_decide
 from tests.books.ledgers import (
     ALDER,
     BIRCH,
-    CENTRAL,
     AccountHolder,
     FakeLedger,
     load_books,
-    make_test_genesis,
 )
 from tests.sim.crypto import derive_spend_key
 from tests.unit.services.fraud.trained_models import strict_model
@@ -115,7 +112,7 @@ def outcome_position(outcome: Outcome) -> int:
 @asynccontextmanager
 async def fraud_harness(database: Database, rule: ScoreRule) -> AsyncIterator[FraudHarness]:
     """Yield a bank at which Alice has paid Bob small amounts for two weeks."""
-    ledger = FakeLedger(replace(make_test_genesis(), governor=CENTRAL))
+    ledger = FakeLedger()
     alice, bob, attester = ledger.open(ALDER), ledger.open(BIRCH), ledger.open(BIRCH)
     ledger.seal(ledger.make_issue(alice, 90_000_00))
     for day in range(14):

@@ -1,14 +1,11 @@
 """Tests `tallystick fraud` over a model's lifecycle, from training to retirement."""
 
 import json
-import re
 import sys
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
 
-from tallystick.cli.fraud.commands import fraud_app
 from tallystick.services.fraud.config import load_config
 from tests.unit.services.fraud.commands import run_fraud, service_dir
 
@@ -23,7 +20,7 @@ def test_model_can_be_trained_approved_evaluated_and_rolled_back(service_dir: Pa
     assert training.exit_code == 0, training.output
     name = json.loads(training.stdout)["model"]
     metadata = json.loads((service_dir / "models" / name / "about.json").read_text())
-    assert metadata["features"] == 1  # as in the release that had no other version
+    assert metadata["features"] == 2
     model_card = (service_dir / "models" / name / "card.md").read_text()
     assert "rules alone" in model_card
     assert "model-labelled" in model_card
@@ -47,23 +44,12 @@ def test_model_can_be_trained_approved_evaluated_and_rolled_back(service_dir: Pa
     assert "No model is approved" in run_fraud(service_dir, "rollback", by="anna").stdout
 
 
-@pytest.mark.parametrize(
-    ("old", "new", "words", "by", "error"),
-    [
-        ("judge", "evaluate", ("abc",), "", "matches 0 models"),
-        ("back", "rollback", (), "ben", "nothing to roll back"),
-    ],
-)
-def test_old_command_name_is_silent_hidden_alias(
-    service_dir: Path, old: str, new: str, words: tuple[str, ...], by: str, error: str
-) -> None:
-    old_result, new_result = (run_fraud(service_dir, name, *words, by=by) for name in (old, new))
-    assert (old_result.exit_code, old_result.output) == (new_result.exit_code, new_result.output)
-    assert error in new_result.stderr
-    listing = CliRunner().invoke(fraud_app, ["--help"]).stdout
-    commands = re.findall(r"(?m)^(?:│ |  )(\w+) ", listing)
-    assert new in commands
-    assert old not in commands
+def test_version_1_cannot_be_trained(service_dir: Path) -> None:
+    assert run_fraud(service_dir, "train", "--features", "1", by="anna").exit_code == 2
+
+
+def test_rollback_needs_an_approved_model(service_dir: Path) -> None:
+    assert "nothing to roll back" in run_fraud(service_dir, "rollback", by="ben").stderr
 
 
 def test_unknown_model_and_wrong_password_give_clear_errors(service_dir: Path) -> None:

@@ -30,11 +30,12 @@ from tallystick.services.fraud.scenario_evaluation import (
     PatternDetections,
     evaluate_rankings,
 )
-from tallystick.services.fraud.synthetic.dataset import BEGIN_MS, generate_payments
+from tallystick.services.fraud.synthetic.dataset import BEGIN_MS
 from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS
 from tallystick.services.fraud.synthetic.isolated_cases import EvaluationPopulation, merge_payments
 from tallystick.services.fraud.training_examples import build_examples
 from tests.unit.services.fraud.rankings import evaluate_ranking
+from tests.unit.services.fraud.simple_towns import generate_payments
 from tests.unit.services.fraud.trained_models import training_examples
 
 PATTERNS = {name: pattern for group in GROUPS.values() for name, pattern in group.items()}

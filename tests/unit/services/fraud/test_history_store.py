@@ -31,10 +31,10 @@ from tallystick.services.fraud.replay import replay_scores
 from tallystick.services.fraud.score_recorder import RecordedScoresLost
 from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.fraud.shared_files import read_file, store_files
-from tallystick.services.fraud.synthetic.dataset import generate_payments
 from tallystick.services.sql.leases import Lease, LeaseLost
 from tests.unit.services.fraud.history_states import encode_snapshot
 from tests.unit.services.fraud.model_approvers import bank
+from tests.unit.services.fraud.simple_towns import generate_payments
 from tests.unit.services.fraud.trained_models import strict_model
 
 __all__ = ["bank"]  # fixtures
@@ -143,7 +143,9 @@ async def test_instance_that_loses_the_lease_drops_its_history(bank):
 
 
 @pytest.mark.parametrize("source", ["database", "file", "corrupt", "version 1", "ahead"])
-async def test_standby_prepares_the_history_of_an_earlier_release(bank, tmp_path, source):
+async def test_first_active_instance_builds_the_history_that_a_stored_database_lacks(
+    bank, tmp_path, source
+):
     await bank.catch_up()
     await execute(bank, update(HISTORY_HEADS).values(state="new", position=-1, written_ms=0))
     earlier, database = PaymentScorer(), bank.books.database
@@ -161,10 +163,12 @@ async def test_standby_prepares_the_history_of_an_earlier_release(bank, tmp_path
     await bank.start()
     bank.stream.is_recording, bank.stream.owner = False, HistoryOwner(state_file=tmp_path / "state")
     assert await bank.stream._run_step()
+    assert len(await read_table(bank, HISTORY_HEADS)) == 1  # a standby writes nothing
+    await bank.stream.take_over(do_nothing)
+    assert await bank.stream._run_step()
     interrupted, head = await read_table(bank, HISTORY_HEADS)
     assert (interrupted.state, head.position) == ("retired", position)
     assert (head.started_ms == 1) == (source in ("database", "file"))
-    await bank.stream.take_over(do_nothing)
     await pay_and_verify_scores(bank)
     assert await database.read(read_file, SNAPSHOT_FILE) == stored
 

@@ -146,7 +146,7 @@ async def test_successor_counts_payments_in_flight_and_predecessor_is_fenced(ser
         return bank.answers
 
     async def is_held(handler, payment):
-        (raw,) = await handler.score_payments([payment], ledger.now_ms, assess=True, budget_s=60)
+        (raw,) = await handler.score_payments([payment], ledger.now_ms, budget_s=60)
         return Assessment.from_value(TRANSACTION.decode(raw).value).monitoring_hold
 
     try:

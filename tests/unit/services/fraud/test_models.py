@@ -13,9 +13,9 @@ from tallystick.services.fraud.models.model_store import load_model, save_model
 from tallystick.services.fraud.models.score_scale import calibrate_scale
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.scorer import PaymentScorer
-from tallystick.services.fraud.synthetic.dataset import generate_payments
 from tallystick.services.fraud.training_examples import build_examples
 from tests.unit.services.fraud.rankings import evaluate_ranking
+from tests.unit.services.fraud.simple_towns import generate_payments
 from tests.unit.services.fraud.trained_models import (
     full_model,
     small_model,

@@ -16,11 +16,13 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.score_request import PATH, Question
 from tallystick.network.wire.transactions import NewTier, Subject
 from tallystick.network.wire.transactions.codec import decode, encode
+from tallystick.network.wire.transactions.controls import Assessment
 from tallystick.node.api.assessment_rules import AssessmentNeed
 from tallystick.node.api.scored_submitter import ScoredSubmitter
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tallystick.services.fraud import score_requests
+from tallystick.services.fraud.attestations import SALT_BYTES
 from tallystick.services.fraud.config import SCORE_VALIDITY_MS
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.http import FraudHttpServer
@@ -61,7 +63,7 @@ async def test_node_scores_over_http_and_holds_unscored_payment(bank):
             for raw in bodies
         },
         find_attestation_error=lambda _: "",
-        accepts_assessments=lambda: False,
+        accepts_assessments=lambda: True,
     )
     await bank.start()
     async with TestServer(FraudHttpServer(bank.stream.progress, bank.answers, "").app()) as server:
@@ -89,8 +91,9 @@ async def test_attestation_names_payment_and_model_and_is_reused(bank):
         bank.attester.account,
         bank.fake_ledger.purse.digest(decode(raw)),
     )
-    assert (attestation.subject, attestation.basis) == (Subject.SCORE, strict_model().digest)
-    assert attestation.value < HIGH_SCORE
+    assert attestation.subject == Subject.ASSESSMENT
+    assert attestation.basis[:-SALT_BYTES] == strict_model().digest[:-SALT_BYTES]
+    assert Assessment.from_value(attestation.value).score < HIGH_SCORE
     assert await bank.answers.score_payments([raw, raw], bank.fake_ledger.now_ms + 1_000) == [
         encoded
     ]
@@ -151,7 +154,9 @@ async def test_held_payment_alert_shows_attested_score(bank):
     )
     (outcome,) = bank.fake_ledger.seal(raw)
     await bank.catch_up()
-    assert (await bank.read_alerts())[outcome_position(outcome)][0] == decode(attestation).value
+    assert (await bank.read_alerts())[outcome_position(outcome)][0] == Assessment.from_value(
+        decode(attestation).value
+    ).score
 
 
 async def test_unindexed_payer_gets_no_score(bank):
@@ -189,7 +194,7 @@ async def test_clock_skew_does_not_invalidate_score(bank, monkeypatch, off_ms):
         "time.time_ns", lambda: (bank.fake_ledger.now_ms + 365 * 86_400_000) * 10**6
     )
     raw = bank.fake_ledger.make_holdable_payment(bank.alice, bank.bob, 21_00)
-    (attestation,) = await bank.answers.score_payments([raw], bank.fake_ledger.now_ms + off_ms)
+    (attestation,) = await bank.answers.score_payments([raw], bank.fake_ledger.now_ms + off_ms, [0])
     assert decode(attestation).valid_until_ms == bank.fake_ledger.now_ms + SCORE_VALIDITY_MS
     assert [outcome.status for outcome in bank.fake_ledger.seal(attestation, raw)] == [
         Status.SETTLED

@@ -12,10 +12,10 @@ from tallystick.services.fraud.models.half_space_trees import LEARNED_PER_S, Onl
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.prescored_payments import InFlightPayments
 from tallystick.services.fraud.scorer import PaymentScorer
-from tallystick.services.fraud.synthetic.dataset import generate_payments
 from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS
 from tallystick.services.fraud.synthetic.population import PERSON_LIMIT_MINOR
 from tests.unit.services.fraud.history_states import decode_scorer, encode_scorer
+from tests.unit.services.fraud.simple_towns import generate_payments
 from tests.unit.services.fraud.trained_models import small_model, strict_model
 
 HIGH = 7_500

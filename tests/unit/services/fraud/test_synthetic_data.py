@@ -8,8 +8,8 @@ from itertools import pairwise
 import pytest
 
 from tallystick.services.fraud.payment_record import LabelledPayment, PaymentResult
-from tallystick.services.fraud.synthetic.dataset import generate_payments
 from tallystick.services.fraud.synthetic.fraud_patterns import HELD_OUT_PATTERNS, TRAINING_PATTERNS
+from tests.unit.services.fraud.simple_towns import generate_payments
 
 
 def generate_sample(seed: int = 1, **options: object) -> list[LabelledPayment]:

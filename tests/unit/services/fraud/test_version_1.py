@@ -12,12 +12,10 @@ from tallystick.common.errors import OperationalError
 from tallystick.services.fraud.history_store.snapshot_import import _decode_snapshot
 from tallystick.services.fraud.models.half_space_trees import DIGEST
 from tallystick.services.fraud.models.model_store import load_model
-from tallystick.services.fraud.models.training import hash_examples
 from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.score_recorder import ScoreDigest
 from tallystick.services.fraud.scorer import PaymentScorer
-from tallystick.services.fraud.synthetic.dataset import generate_payments
-from tests.unit.services.fraud.trained_models import training_examples
+from tests.unit.services.fraud.simple_towns import generate_payments
 
 FOLDER = Path(__file__).with_name("version_1")
 MODEL = "c717b7599c3ff16e194ffc51599ab108b8881f9cfc34d10eb1566b4d1a7c2689"
@@ -48,11 +46,6 @@ def test_stored_model_replay_digest_is_stable() -> None:
     scorer.set_models(load_model(FOLDER, MODEL), None)
     digest = replay_digest(scorer, sample_payments()[SAVED_PAYMENTS:400])
     assert digest == "c3e3dd38a8824baecdacf870d48304969ecefad807e1a000812e87a75869a6f3"
-
-
-def test_version_1_training_digest_is_stable() -> None:
-    digest = hash_examples(training_examples(), feature_version=1)
-    assert digest == "6c1bbc5413c28496d5e11fc66ca610c5b22ec97ba8670541ebfd85830d9ef6a8"
 
 
 def test_version_1_state_is_not_imported() -> None:

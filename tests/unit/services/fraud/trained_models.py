@@ -7,16 +7,23 @@ from msgspec.structs import replace
 from tallystick.services.fraud.model_builder import DatasetSize, generate_synthetic_examples
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.training import TrainingResult, train_model
-from tallystick.services.fraud.training_examples import Example
+from tallystick.services.fraud.training_examples import Example, build_examples
+from tests.unit.services.fraud.simple_towns import generate_payments
 
 SMALL = DatasetSize(days=10, people=150, towns=2)
 
 
+def generate_simple_examples(size: DatasetSize, seed: int) -> list[Example]:
+    """Return examples from simple towns, which are quicker than those of `fraud train`."""
+    seeds = range(seed, seed + size.towns)
+    towns = (generate_payments(town_seed, size.days, size.people) for town_seed in seeds)
+    examples = [example for payments in towns for example in build_examples(payments)]
+    return sorted(examples, key=lambda example: example.time_ms)
+
+
 @cache
 def training_examples(seed: int = 0) -> tuple[Example, ...]:
-    return tuple(
-        generate_synthetic_examples(SMALL, seed, feature_version=1)
-    )  # basic towns are quicker
+    return tuple(generate_simple_examples(SMALL, seed))
 
 
 @cache
@@ -33,10 +40,8 @@ def small_model() -> TrainedTrees:
 
 @cache
 def full_model() -> TrainedTrees:
-    """Return the model of `fraud train --features 1`, for quality tests. Training takes several
-    seconds.
-    """
-    result = train_model(generate_synthetic_examples(DatasetSize(), 0, 1), 1)
+    """Return the model of `fraud train`, for quality tests. Training takes several seconds."""
+    result = train_model(generate_synthetic_examples(DatasetSize(), 0))
     return TrainedTrees(result.text, result.scale, b"f" * 32, result.spread)
 
 

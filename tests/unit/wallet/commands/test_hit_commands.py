@@ -3,8 +3,10 @@
 import json
 
 import pytest
+from sqlalchemy import delete
 from typer.testing import CliRunner
 
+from tallystick.cli.hits import batches
 from tallystick.cli.hits import commands as hits
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.services.compliance.alerts import (
@@ -14,6 +16,7 @@ from tallystick.services.compliance.alerts import (
     raise_alerts,
 )
 from tallystick.services.compliance.screening.hits import ListMatch
+from tallystick.services.database.tables.screening import LOG
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.endpoints import Endpoints, Silent
@@ -21,6 +24,7 @@ from tallystick.wallet.transport.responses import BRACKETS_MAX
 from tests.books.harness import BooksHarness
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.mule_scenario import LISTED_NAME, build_mule_scenario
+from tests.books.reviewers import REVIEWERS, start_log
 from tests.unit.wallet.books_network import build_network_file
 
 STORY = build_mule_scenario()
@@ -50,7 +54,8 @@ def harness(tmp_path, monkeypatch):
         def build_wallet(options, *, key):
             return Wallet(build_network_file(harness), None, None, options.token())
 
-        def run_command(*args, token=harness.officer):
+        def run_command(*args, token=harness.officer, reviewer="anna.keller"):
+            harness.signer = REVIEWERS[reviewer]
             (tmp_path / "token").write_text(token)
             result = CliRunner().invoke(
                 hits.app, [*args, "--token-file", str(tmp_path / "token")], catch_exceptions=False
@@ -58,6 +63,9 @@ def harness(tmp_path, monkeypatch):
             return result.exit_code, result.output
 
         monkeypatch.setattr(WalletOptions, "create_wallet", build_wallet)
+        for module in hits, batches:
+            monkeypatch.setattr(module, "load_reviewer_key", lambda _: harness.signer)
+        harness.run(write_durably(start_log, harness.vault, ALDER))
         harness.command = run_command
         yield harness
 
@@ -78,7 +86,9 @@ def test_officer_can_list_confirm_and_clear_hits(harness):
     code, refusal = run("clear", "1", hit, "--reason", "A namesake.")
     assert (code, "already confirmed" in refusal) == (2, True)
     assert run("confirm", "1", hit, "--reason", "Again.")[0] == 4
-    assert run("clear", "1", hit, "--reason", "A namesake.", "--reverse")[0] == 0
+    for reviewer in reversed(REVIEWERS):
+        reversal = "clear", "1", hit, "--reason", "A namesake.", "--reverse"
+        assert run(*reversal, reviewer=reviewer)[0] == 0
     assert list_hit_states(harness, "--all") == [(2, "open", 1), (1, "cleared", 2)]
     output = run("show", "1", hit)[1]
     for text in (
@@ -90,7 +100,7 @@ def test_officer_can_list_confirm_and_clear_hits(harness):
         assert text in output
     log = harness.get("/v1/access-log?user=anna.keller", harness.officer).document["entries"]
     decisions = [entry["subject"].split()[-1] for entry in log if entry["action"] == "decision"]
-    assert decisions == ["hit_cleared", "hit_confirmed"]
+    assert decisions == ["hit_cleared", "clear_approved", "hit_confirmed"]
     assert "/v1/cases/1" in [entry["subject"] for entry in log if entry["action"] == "view"]
 
 
@@ -104,7 +114,9 @@ def test_batch_shows_every_hit_and_asks_before_it_decides(harness):
     assert "no open hit" in run("clear-batch", *ids, *reason, "--yes", token=birch)[1]
     assert "Hits confirmed: 1." in run("confirm-batch", ids[0], *reason, "--yes")[1]
     assert "no open hit" in run("clear-batch", *ids, *reason, "--yes")[1]
-    assert "Hits cleared: 1." in run("clear-batch", ids[1], *reason, "--yes")[1]
+    clearance = "clear-batch", ids[1], *reason, "--yes"
+    assert "second officer clears them: 1." in run(*clearance)[1]
+    assert "Hits cleared: 1." in run(*clearance, reviewer="ben.okafor")[1]
     assert list_hit_states(harness, "--all") == [(2, "cleared", 1), (1, "confirmed", 2)]
 
 
@@ -128,6 +140,15 @@ def test_decision_requires_reason_and_bank_officer(harness):
     assert list_hit_states(harness) == [(1, "open", 2), (2, "open", 1)]
 
 
+def test_clearance_without_a_log_names_the_remedy(harness):
+    harness.run(harness.database.write(lambda store: store.execute(delete(LOG)).rowcount))
+    assert len(list_hit_states(harness)) == 2
+    for command in ("clear", "2", harness.other), ("clear-batch", harness.other, "--yes"):
+        code, output = harness.command(*command, "--reason", "A namesake.")
+        assert (code, "set-reviewers" in output) == (4, True)
+    assert len(list_hit_states(harness)) == 2
+
+
 def test_lost_decision_response_is_reported_as_unknown(harness, monkeypatch):
     real_call = Endpoints.call
 
@@ -139,7 +160,7 @@ def test_lost_decision_response_is_reported_as_unknown(harness, monkeypatch):
 
     assert len(list_hit_states(harness)) == 2
     monkeypatch.setattr(Endpoints, "call", lose_response)
-    code, output = harness.command("clear", "2", harness.other, "--reason", "A namesake.", "--json")
+    code, output = harness.command("confirm", "2", harness.other, "--reason", "Listed.", "--json")
     assert (code, json.loads(output)["error"]["code"]) == (3, "DECISION_UNKNOWN")
     assert list_hit_states(harness) == [(1, "open", 2)]
 

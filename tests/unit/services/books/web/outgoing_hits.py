@@ -84,7 +84,7 @@ def build_refund_gate(gateway, reported_height=None):
         return gateway.ledger.ledger.height if reported_height is None else reported_height
 
     books, payer = gateway.harness.books, gateway.account.account
-    screening = MessageScreening(gateway.database, gateway.vault, ALDER, lambda: 2**60, True)
+    screening = MessageScreening(gateway.database, gateway.vault, ALDER, lambda: 2**60)
     coverage = CoverageCheck(books, payer, fetch_height)
     resolve_amount = partial(resolve_ledger_amount, exponents={"USD": 2})
     return RefundGate(screening, books, gateway.vault, ALDER, payer, coverage, resolve_amount)

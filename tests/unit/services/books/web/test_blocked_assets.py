@@ -29,6 +29,7 @@ from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tests.books.ledgers import ALDER, CENTRAL, load_books
 from tests.books.page_client import PagesHarness
+from tests.books.reviewers import start_log, submit_with_both_signatures
 from tests.books.settlement import SCREENING_ROW, build_settlement_scenario
 from tests.unit.services.books.web.fake_bank import FakeBank, controls_path
 
@@ -92,7 +93,7 @@ async def test_restrictions_match_ledger_across_upgrade(database, shard):
     scenario, ledger, holders = bank.scenario, bank.fake_ledger, []
     for level in (6, 7):
         if level == 7:
-            ledger.raise_level(7)
+            ledger.upgrade_to(7)
         holders += [open_customer(bank) for _ in range(3)]
         decline_with_hit(bank, holders[-1], {"USD": 7_00, "EUR": 9_00})
         changes = []
@@ -145,7 +146,7 @@ async def test_clean_screening_result_from_bank_is_ignored_after_upgrade(databas
         raw = ledger.make_transfer(payer, scenario.carol, 1)
         scenario.seal(f"assessed {name}", assess(bank, raw, is_hit=False), raw)
         if name == "before":
-            ledger.raise_level(7)
+            ledger.upgrade_to(7)
 
     def read_screening_results(snapshot):
         payments, blocks = snapshot.tables.payments, snapshot.tables.blocks
@@ -175,7 +176,7 @@ async def test_recalled_hold_leaves_held_payments_list(database):
     scenario.seal(
         "review hold", scenario.make_restriction(bank.root, payer, RestrictionFlag.REVIEW), raw
     )
-    ledger.raise_level(7)
+    ledger.upgrade_to(7)
     reference_fields = {
         "payer": payer.account,
         "payment_id": decode_canonical(raw).id,
@@ -217,6 +218,7 @@ def bank(tmp_path_factory):
     bank.harness = PagesHarness(tmp_path_factory.mktemp("assets"), bank.fake_ledger, submitter=bank)
     bank.harness.app[USAGE] = bank.usage
     with bank.harness:
+        bank.harness.run(bank.harness.database.write(start_log, bank.harness.vault, ALDER))
         yield bank
 
 
@@ -277,9 +279,13 @@ def test_funds_stay_blocked_while_later_hit_on_same_asset_is_open(bank):
         "asset": "EUR",
         "signer": bank.root.account.hex(),
     }
-    officer.send(case, action="clear_hit", alert=first_alert, text="A namesake.")
+    submit_with_both_signatures(
+        officer, case, action="clear_hit", alert=first_alert, text="A namesake."
+    )
     assert officer.send(f"{case}/blocked", **release).status == 400
-    officer.send(case, action="clear_hit", alert=second_alert, text="A namesake.")
+    submit_with_both_signatures(
+        officer, case, action="clear_hit", alert=second_alert, text="A namesake."
+    )
     page = officer.send(f"{case}/blocked", **release)
     assert "Release 8.00 USD and 9.00 EUR" in page.text
     assert bank.sign(officer, page, bank.root).status == 303

@@ -5,10 +5,9 @@ import json
 import re
 
 import pytest
-from sqlalchemy import delete
+from sqlalchemy import delete, update
 
 from tallystick.common.errors import OperationalError
-from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import NewRole
@@ -18,14 +17,13 @@ from tallystick.services.books.backup.screening_state import (
 )
 from tallystick.services.compliance.cases.stopped_payment_queries import describe_screening
 from tallystick.services.compliance.restores.reopening import reopen_decisions
-from tallystick.services.compliance.screening.hits import set_dual_approval_to_clear
 from tallystick.services.compliance.screening.records import SCREENING_RECORDS
 from tallystick.services.compliance.screening.requests import (
     delete_requests,
     inbound_message_key,
 )
 from tallystick.services.database.tables.alerts import ALERTS
-from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
+from tallystick.services.database.tables.screening import BLOCKED, HITS, LOG, STOPPED
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.screening.incoming_payments import screen_credited_accounts
@@ -40,6 +38,7 @@ from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank, route_hubs_return
+from tests.books.reviewers import REVIEWERS
 from tests.unit.services.books.web.held_credits import hold_back, seize
 from tests.unit.services.iso.statements import open_notifier
 
@@ -164,22 +163,16 @@ def test_release_waits_for_a_new_list_and_keeps_the_block(gateway):
 
 
 def test_return_needs_two_officers_and_names_no_party_or_reason(gateway):
-    name, write = "Zandor Quellish", gateway.database.write_durably
+    name, (anna, ben) = "Zandor Quellish", REVIEWERS
     gateway.fund_return()
     incoming = hold_back(gateway, name)
     gateway.bank.decide(name, "confirm_hit")
-    gateway.run(write(set_dual_approval_to_clear, ALDER, True, 1))
-    try:
-        assert (
-            "application token" in gateway.decide_payment(name, "return_payment", "Alder Bank").text
-        )
-        gateway.decide_payment(name, "return_payment")
-        assert "already approved" in gateway.decide_payment(name, "return_payment").text
-        gateway.work()
-        assert gateway.read_blocked_minor(incoming.raw) == AMOUNT_MINOR
-        assert gateway.decide_payment(name, "return_payment", "ben.okafor").status == 303
-    finally:
-        gateway.run(write(set_dual_approval_to_clear, ALDER, False, 2))
+    assert "application token" in gateway.decide_payment(name, "return_payment", "Alder Bank").text
+    gateway.decide_payment(name, "return_payment", anna)
+    assert "already signed" in gateway.decide_payment(name, "return_payment", anna).text
+    gateway.work()
+    assert gateway.read_blocked_minor(incoming.raw) == AMOUNT_MINOR
+    assert gateway.decide_payment(name, "return_payment", ben).status == 303
     for _ in range(3):
         gateway.restart()
         gateway.work(1)
@@ -347,10 +340,9 @@ def read_refusals(gateway) -> tuple[int, list[str]]:
     return screener.status.refused_controls, re.findall(r"The ledger refused ([^.]+)", page)
 
 
-@pytest.mark.parametrize("level", [9, NEWEST])
-def test_case_says_that_the_money_was_spent_and_it_is_blocked_when_funds_arrive(tmp_path, level):
+def test_case_says_that_the_money_was_spent_and_it_is_blocked_when_funds_arrive(tmp_path):
     name = "Ravenko Stellmire"
-    with open_receiving_bank(tmp_path, level=level) as gateway:
+    with open_receiving_bank(tmp_path) as gateway:
         gateway.bank.import_name(name)
         incoming, ledger = gateway.announce(name), gateway.ledger
         spending = ledger.make_transfer(gateway.account, gateway.birch, 1)
@@ -370,33 +362,40 @@ def test_case_says_that_the_money_was_spent_and_it_is_blocked_when_funds_arrive(
         )
 
 
-def test_level_7_holds_the_message_back_and_the_case_says_that_nothing_is_blocked(tmp_path):
+def test_officers_waive_the_block_of_money_that_was_spent(tmp_path):
     name = "Ravenko Stellmire"
-    with open_receiving_bank(tmp_path, level=7) as gateway:
-        hold_back(gateway, name)
+    with open_receiving_bank(tmp_path) as gateway:
+        gateway.bank.import_name(name)
+        spending = gateway.ledger.make_transfer(gateway.account, gateway.birch, 1)
+        gateway.scenario.seal("received spent", gateway.announce(name).raw, spending)
+        gateway.work()
         assert "Clear or confirm" in gateway.decide_payment(name, "waive_step").text
         gateway.bank.decide(name, "confirm_hit")
-        assert (
-            "block the amount. The account does not have permission"
-            in gateway.close_case(name).text
-        )
+        assert "keeps the case open" in gateway.close_case(name).text
         gateway.decide_payment(name, "waive_step")
         assert gateway.close_case(name).status == 303
 
 
-def test_level_8_lifts_the_block_before_the_return_even_after_a_restart(tmp_path):
+def test_stored_unsigned_return_waits_until_the_log_has_adopted_it(tmp_path):
     name = "Ravenko Stellmire"
-    with open_receiving_bank(tmp_path, level=8) as gateway:
+
+    def store_unsigned_order(connection):
+        connection.execute(delete(LOG))
+        connection.execute(update(STOPPED).values(state="returning", due_ms=0))
+
+    with open_receiving_bank(tmp_path) as gateway:
+        gateway.fund_return()
         incoming = hold_back(gateway, name)
         gateway.bank.decide(name, "confirm_hit")
-        gateway.decide_payment(name, "return_payment")
+        gateway.run(gateway.database.write(store_unsigned_order))
+        gateway.bank.screening.pins.clear()
         gateway.restart()
         gateway.work()
-        assert gateway.read_blocked_minor(incoming.raw) == 0
-        assert gateway.read_return(incoming)
-        assert gateway.pay_return(incoming)
+        assert gateway.read_return(incoming) is None
+        gateway.run(gateway.bank.screening.start_log())
+        gateway.restart()
         gateway.work()
-        assert gateway.read_payment(name)["state"] == "returned"
+        assert gateway.read_return(incoming)
 
 
 def test_payment_without_a_message_from_a_listed_account_is_blocked(gateway):
@@ -546,7 +545,7 @@ def test_restore_neither_delivers_a_returned_payment_nor_returns_a_delivered_one
 @pytest.mark.parametrize("is_restored", [False, True])
 def test_amount_stays_blocked_until_its_return_settles(tmp_path, is_restored):
     name = "Ravenko Stellmire"
-    with open_receiving_bank(tmp_path, level=9) as gateway:
+    with open_receiving_bank(tmp_path) as gateway:
         incoming, ledger, account = hold_back(gateway, name), gateway.ledger, gateway.account
 
         def read_progress():

@@ -9,7 +9,6 @@ from tallystick.services.compliance.screening.hits import (
     FROZEN_CUSTOMER,
     ScreenedParty,
     add_hit,
-    clear_hit,
     confirm_hit,
 )
 from tallystick.services.compliance.screening.requests import delete_requests, inbound_message_key
@@ -27,6 +26,7 @@ from tallystick.services.personal_data.payee_entry import Payee
 from tests.books.hub_customers import party_xml
 from tests.books.ledgers import ALDER
 from tests.books.receiving_bank import make_iban, open_receiving_bank
+from tests.books.reviewers import clear_signed
 from tests.unit.network.iso20022 import samples
 from tests.unit.services.fraud.screening.review_desk import OLGA, OMAR, Desk
 from tests.unit.services.iso.instant_samples import INSTANT
@@ -166,7 +166,7 @@ def test_exemption_needs_every_joint_holder_to_be_clear(bank):
     customer = CUSTOMER, bank.add_account({CUSTOMER: "K1", partner: "K2"})
     hit = bank.open_hit((partner, bank.add_account({partner: "K2"})))
     assert not bank.passes(customer)
-    bank.write(clear_hit, ALDER, hit.id.hex(), 2)
+    bank.write(clear_signed, bank.gateway.vault, ALDER, hit.id.hex(), 2)
     assert bank.passes(customer)
     # This holder is listed, but has no hit yet.
     assert not bank.passes((CUSTOMER, bank.add_account({CUSTOMER: "K1", EXEMPT: "K3"})))

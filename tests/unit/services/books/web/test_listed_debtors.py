@@ -1,5 +1,6 @@
 """A listed debtor stays stopped after the bank disables instant payments, confirms or restores."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -11,7 +12,6 @@ from tallystick.services.books.backup.screening_state import (
     read_lists_and_hits,
 )
 from tallystick.services.compliance.cases.customer_freezes import read_freezes
-from tallystick.services.compliance.restores import dormant_hits
 from tallystick.services.compliance.restores.reopening import reopen_decisions
 from tallystick.services.compliance.screening import hits
 from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES, State
@@ -25,6 +25,7 @@ from tests.books.ledgers import ALDER
 from tests.books.receiving_bank import WRITER, open_receiving_bank
 from tests.books.silent_restores import back_up, has_current_lists, start_witness
 from tests.unit.network.iso20022.samples import UETR, parse_single_message
+from tests.unit.services.books.web.outgoing_hits import build_refund_gate
 from tests.unit.services.iso.instant_samples import build_instant
 
 NAME = "Halvard Isenkrau"
@@ -51,7 +52,7 @@ def route_without_instant_payments(gateway, payment):
 
 
 def reject_instant_payment(gateway):
-    run, database, payer = gateway.run, gateway.database, gateway.account.account
+    run, database = gateway.run, gateway.database
     text = build_instant(UETR, gateway.ledger.now_ms).replace("Müller &amp; Söhne", NAME)
     message = parse_single_message(text := text.replace("BANKDEFF", "BANKFRPP"))
     assert run(gateway.returns._intake.ingest_file([text.encode()])).rejection is None
@@ -59,7 +60,8 @@ def reject_instant_payment(gateway):
     payment = row, message
     assert not gateway.screening.debtors.may_have_stops
     gateway.screening.is_instant = lambda *_: True  # as if signed before the setting changed
-    run(gateway.screening.screen_rejected(payer, [payment], {row.number: Verdict("RJCT")}))
+    gate = replace(build_refund_gate(gateway), screening=gateway.screening)
+    run(gate.screen_rejected([payment], {row.number: Verdict("RJCT")}))
     end = update(MESSAGES).values(state=int(State.ENDED))
     run(database.write(lambda connection: connection.execute(end).rowcount))
     gateway.screen()
@@ -176,15 +178,6 @@ def test_restored_clearance_is_dormant_until_its_debtor_pays(tmp_path, evidence)
         assert count_dormant(gateway) == 0
         gateway.bank.decide(NAME, "clear_hit")
         assert route_without_instant_payments(gateway, renamed) == "AC03"
-
-
-def test_restore_wakes_a_debtors_hit_while_an_earlier_release_runs(tmp_path, monkeypatch):
-    monkeypatch.setattr(dormant_hits, "is_earlier_release_connected", lambda _: True)
-    with open_receiving_bank(tmp_path) as gateway:
-        payment = clear_debtor(gateway)
-        reopen(gateway)
-        assert count_dormant(gateway) == 0
-        assert route_without_instant_payments(gateway, payment) == "MS03"
 
 
 @pytest.mark.parametrize("is_announced", [False, True])

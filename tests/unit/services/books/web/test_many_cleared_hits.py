@@ -17,6 +17,7 @@ from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
 from tests.books.hub_customers import ERIKA, make_order
 from tests.books.ledgers import ALDER
 from tests.books.receiving_bank import open_receiving_bank
+from tests.books.reviewers import submit_with_both_signatures
 from tests.books.silent_restores import start_witness
 
 NAME = "Ravenko Stellmire"
@@ -72,7 +73,9 @@ def handle_hit(gateway):
         assert officer.open(path).status == 200
     assert not is_debtor_stopped(gateway)
     start_witness(gateway)
-    officer.send("/hits", action="clear_hit", hits=hit["id"], text="A namesake.")
+    submit_with_both_signatures(
+        officer, "/hits", action="clear_hit", hits=hit["id"], text="A namesake."
+    )
     for open_count in 1, 0:  # the case waits for the release
         gateway.run(close_cleared_cases(gateway.harness.books, 2**42 - open_count * 2**30))
         assert gateway.bank.read_json("/v1/cases")["total"] == open_count

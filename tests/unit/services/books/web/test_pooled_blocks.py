@@ -1,4 +1,4 @@
-"""From level 10, the fraud service blocks and freezes whatever fills an account's places."""
+"""The fraud service blocks and freezes whatever fills an account's places."""
 
 from functools import partial
 
@@ -55,7 +55,8 @@ def gateway(tmp_path_factory):
             gateway.forgotten = gateway.receive(FORGOTTEN)
         gateway.work(rounds=1, pause_ms=VALID_MS)
         assert gateway.read_blocked_minor(gateway.forgotten.raw) == 0
-        gateway.ledger.raise_level(10)
+        gateway.ledger.upgrade_to()
+        gateway.bank.restart_service()
         gateway.work(rounds=1)
         yield gateway
 

@@ -39,8 +39,6 @@ from tallystick.services.compliance.screening.hits import (
     ListMatch,
     ScreenedParty,
     load_hits,
-    requires_dual_approval_to_clear,
-    set_dual_approval_to_clear,
 )
 from tallystick.services.compliance.screening.requests import (
     ScreeningRequest,
@@ -56,6 +54,7 @@ from tests.books.dialects import DATABASES
 from tests.books.hit_bank import open_hit_bank
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.page_client import PageClient
+from tests.books.reviewers import REVIEWERS
 from tests.books.settlement import SCREENING_ROW
 
 
@@ -69,11 +68,11 @@ def bank(request, tmp_path_factory):
         yield hit_bank
 
 
-@pytest.fixture(scope="module", params=DATABASES)
-def level_7_bank(request, tmp_path_factory):
-    """A bank whose attester cannot block an amount, and whose root account has only 16 blocks."""
+@pytest.fixture(params=DATABASES)
+def level_7_bank(request, tmp_path):
+    """A bank that stores holds and blocks of level 7, until the test upgrades its ledger."""
     url = "" if request.param == "sqlite" else request.getfixturevalue("server").create_database()
-    with open_hit_bank(tmp_path_factory.mktemp("hits"), url, level=7) as hit_bank:
+    with open_hit_bank(tmp_path, url, level=7) as hit_bank:
         yield hit_bank
 
 
@@ -216,7 +215,7 @@ def test_declined_freeze_records_officer_and_reason(bank):
     assert close_case(bank, path).status == 303
 
 
-def test_held_payment_shows_hit_and_is_blocked_when_confirmed(level_7_bank):
+def test_hold_from_level_7_shows_hit_and_is_blocked_when_confirmed(level_7_bank):
     bank = level_7_bank
     payer, payee = bank.customer(), bank.fake_ledger.open(BIRCH)
     held = bank.fake_ledger.make_holdable_payment(payer, payee, 7_00)
@@ -232,22 +231,18 @@ def test_held_payment_shows_hit_and_is_blocked_when_confirmed(level_7_bank):
     assert staff.send(path, verdict="let-go", account=bank.root.account.hex()).status == 409
     customer = PageClient(bank.harness).sign_in(bank.harness.customer(payer))
     assert "sanctions" not in customer.open(path).text
+    bank.fake_ledger.upgrade_to()
+    bank.restart_service()
     bank.decide("Tavrik Olmusen", "confirm_hit")
     bank.enforce()
     assert (bank.fake_ledger.balance(payee), list_steps(bank, payer)) == (0, [("seize", 7_00)])
 
 
-@pytest.fixture(scope="module")
-def level_8_bank(tmp_path_factory):
-    with open_hit_bank(tmp_path_factory.mktemp("hits"), level=8) as hit_bank:
-        yield hit_bank
-
-
 @pytest.mark.parametrize(
     ("name", "is_paused"), [("Ysolde Marrek", True), ("Corvin Teszlar", False)]
 )
-def test_confirmed_hold_is_blocked_once_and_attester_cannot_lift_it(level_8_bank, name, is_paused):
-    bank, scenario, ledger = level_8_bank, level_8_bank.scenario, level_8_bank.fake_ledger
+def test_confirmed_hold_is_blocked_once_and_attester_cannot_lift_it(bank, name, is_paused):
+    scenario, ledger = bank.scenario, bank.fake_ledger
     payer, payee = bank.customer(), ledger.open(BIRCH)
     held = ledger.make_holdable_payment(payer, payee, 7_00)
     scenario.seal(
@@ -336,22 +331,18 @@ def test_application_token_cannot_clear_hit(bank):
     assert bank.find_hit("Perrin Dastrovic")[1]["state"] == "open"
 
 
-def test_clearing_hit_with_dual_approval_requires_two_officers(bank):
-    name, write = "Ulmira Fenzakov", bank.harness.database.write_durably
+def test_clearing_hit_requires_two_officers(bank):
+    name, (anna, ben) = "Ulmira Fenzakov", REVIEWERS
     list_customer(bank, name)
-    bank.harness.run(write(set_dual_approval_to_clear, ALDER, True, 1))
-    try:
-        bank.decide(name, "clear_hit")
-        assert "A second officer must clear it" in bank.decide(name, "clear_hit").text
-        _, hit = bank.find_hit(name)
-        assert (hit["state"], hit["first_approver"]) == ("open", "anna.keller")
-        bank.decide(name, "confirm_hit", user="ben.okafor")
-        bank.decide(name, "clear_hit", user="ben.okafor")
-        assert bank.find_hit(name)[1]["state"] == "confirmed"
-        bank.decide(name, "clear_hit")
-        assert bank.find_hit(name)[1]["state"] == "cleared"
-    finally:
-        bank.harness.run(write(set_dual_approval_to_clear, ALDER, False, 2))
+    bank.decide(name, "clear_hit", anna)
+    assert "A second officer must sign too" in bank.decide(name, "clear_hit", anna).text
+    _, hit = bank.find_hit(name)
+    assert (hit["state"], hit["first_approver"]) == ("open", anna)
+    bank.decide(name, "confirm_hit", ben)
+    bank.decide(name, "clear_hit", ben)
+    assert bank.find_hit(name)[1]["state"] == "confirmed"
+    bank.decide(name, "clear_hit", anna)
+    assert bank.find_hit(name)[1]["state"] == "cleared"
 
 
 def decline_gateway_payment(bank, name, amount_minor):
@@ -381,7 +372,8 @@ def test_gateway_hits_have_separate_cases_and_amounts(level_7_bank):
     screen_root_account(bank)
     for amount_minor in range(1_01, 1_17):
         decline_gateway_payment(bank, "Drovenhall Shipping", amount_minor)
-    decline_gateway_payment(bank, "Molvik Tessarin", 1_17)
+    decline_gateway_payment(bank, "Molvik Tessarin", 1_17)  # level 7 has 16 places
+    bank.fake_ledger.upgrade_to()
     bank.enforce()
     bank.decide("Drovenhall Shipping", "clear_hit")
     bank.decide("Molvik Tessarin", "confirm_hit")
@@ -448,7 +440,7 @@ def test_case_cannot_be_reopened_while_another_is_open(bank):
     assert officer.send(first, action="reopen", text="News.").status == 303
 
 
-def test_restore_keeps_freezes_and_dual_approval_setting(bank):
+def test_restore_keeps_freezes(bank):
     list_customer(bank, "Sorrel Vantongir")
     bank.decide("Sorrel Vantongir", "confirm_hit")
     bank.enforce()
@@ -456,21 +448,15 @@ def test_restore_keeps_freezes_and_dual_approval_setting(bank):
 
     def restore_older_state(connection):
         with connection.begin_nested() as savepoint:
-            set_dual_approval_to_clear(connection, ALDER, True, 1)
             replaced = read_lists_and_hits(connection)
-            set_dual_approval_to_clear(connection, ALDER, False, 2)
             connection.execute(update(HITS).values(state="open", freeze_state=None))
             merge_screening_state(connection, vault, replaced)
             (hit,) = load_hits(connection, vault, ALDER, [hit_id])
-            result = hit.state, hit.freeze_state, requires_dual_approval_to_clear(connection, ALDER)
+            result = hit.state, hit.freeze_state
             savepoint.rollback()
         return result
 
-    assert bank.harness.run(bank.harness.database.write(restore_older_state)) == (
-        "open",
-        "done",
-        True,
-    )
+    assert bank.harness.run(bank.harness.database.write(restore_older_state)) == ("open", "done")
 
 
 def test_clearing_hit_releases_payment_held_for_possible_match(bank):

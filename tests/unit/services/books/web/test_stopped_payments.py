@@ -8,10 +8,7 @@ from types import SimpleNamespace
 import pytest
 from sqlalchemy import select
 
-from tallystick import LocalSigner
 from tallystick.common.errors import OperationalError
-from tallystick.contracts.protocol_levels import NEWEST
-from tallystick.deploy.bank.signing_setup import update_log
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import RestrictionFlag
@@ -19,7 +16,6 @@ from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.compliance.cases import progress
 from tallystick.services.compliance.restores.reopening import reopen_decisions
 from tallystick.services.compliance.screening.hits import clear_hit, confirm_hit
-from tallystick.services.compliance.screening.policy import Settings
 from tallystick.services.compliance.screening.records import _erase_screening_data
 from tallystick.services.database.tables.screening import BLOCKED, HITS
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
@@ -28,10 +24,10 @@ from tallystick.services.fraud.screening.late_screening import screen_ordered_pa
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.payment.pending_watch import PendingWatch
 from tallystick.services.iso.screening.ledger_blocks import find_lifted_ids
-from tallystick.services.iso.screening.screener import MessageScreening
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
+from tests.books.reviewers import clear_signed
 from tests.unit.network.iso20022.samples import parse_single_message, sample_document
 from tests.unit.services.books.web.held_credits import seize
 from tests.unit.services.books.web.outgoing_hits import (
@@ -56,21 +52,26 @@ def gateway(request, tmp_path_factory):
         yield receiving_bank
 
 
-@pytest.fixture(scope="module", params=DATABASES)
-def level_8_gateway(request, tmp_path_factory):
-    """A bank whose ledger blocks money even for an unfunded payment."""
+@pytest.fixture(params=DATABASES)
+def level_8_gateway(request, tmp_path):
+    """A bank that stores payments of level 8, until the test upgrades its ledger."""
     url = "" if request.param == "sqlite" else request.getfixturevalue("server").create_database()
-    with open_receiving_bank(tmp_path_factory.mktemp("stopped"), url, level=8) as receiving_bank:
+    with open_receiving_bank(tmp_path, url, level=8) as receiving_bank:
         yield receiving_bank
 
 
-def report_rejection(gateway, raw, screening=None):
+def decide_refund(gateway, id_, is_repeat=True):
     """Return the status that the payment hub gets for a payment that the ledger has rejected."""
-    row = SimpleNamespace(number=1, key=decode_canonical(raw).id)
-    withhold = (screening or gateway.screening).withhold_rejections
-    return gateway.run(withhold(gateway.account.account, [(row, None)], {1: Verdict("RJCT")}))[
-        1
-    ].status
+    gate, row = (
+        build_refund_gate(gateway),
+        SimpleNamespace(number=1, key=id_, is_resolved_as_paid=None),
+    )
+    gateway.harness.index_new_blocks()
+    return gateway.run(gate.withhold([(row, None)], {1: Verdict("RJCT")}, is_repeat))[1].status
+
+
+def report_rejection(gateway, raw):
+    return decide_refund(gateway, decode_canonical(raw).id, is_repeat=False)
 
 
 def test_confirming_blocks_a_held_payments_amount_and_nothing_else(gateway, monkeypatch):
@@ -115,30 +116,17 @@ def test_recall_that_overtakes_a_payment_with_a_hit_keeps_its_case_open(gateway)
     assert "A reviewer can block it" in gateway.close_case(name).text
 
 
-def test_unfunded_possible_match_is_blocked_once_it_is_confirmed_and_funded(level_8_gateway):
-    gateway, name = level_8_gateway, "Odalric Vemmerstad"
-    raw = submit_hit(gateway, name, 20_00)
-    recall = gateway.scenario.make_resolve(gateway.account, raw, ResolveAction.CANCEL, 20_00)
-    gateway.scenario.seal("!recalled", recall)
-    gateway.bank.decide(name, "confirm_hit")
-    gateway.work()
-    page = gateway.close_case(name)
-    assert "The account lacks the funds" in page.text
-    assert ("data-waiting" in page.html, "waive_step" in page.html) == (False, True)
-    fund(gateway, 20_00)
-    gateway.work()
-    assert gateway.read_blocked_minor(raw) == 20_00
-    assert gateway.close_case(name).status == 303
-
-
-@pytest.mark.parametrize("level", [9, 10])
-def test_unfunded_match_is_left_to_a_reviewer_from_level_9(tmp_path, level):
-    with open_receiving_bank(tmp_path, level=level) as gateway:
+def test_unfunded_match_is_left_to_a_reviewer(tmp_path):
+    with open_receiving_bank(tmp_path) as gateway:
         name = "Odalric Vemmerstad"
         raw = submit_hit(gateway, name, 20_00)
+        recall = gateway.scenario.make_resolve(gateway.account, raw, ResolveAction.CANCEL, 20_00)
+        gateway.scenario.seal("!recalled", recall)
         gateway.bank.decide(name, "confirm_hit")
         gateway.work()
-        assert "A reviewer can block it" in gateway.close_case(name).text
+        page = gateway.close_case(name)
+        assert "A reviewer can block it" in page.text
+        assert ("data-waiting" in page.html, "waive_step" in page.html) == (False, True)
         fund(gateway, 20_00)
         gateway.work()
         assert gateway.read_blocked_minor(raw) == 0
@@ -172,8 +160,6 @@ def test_expiry_blocks_the_amount_and_the_hub_refunds_nothing_until_the_decision
     gateway.restart()
     gateway.work()
     assert (gateway.read_blocked_minor(raw), report_rejection(gateway, raw)) == (30_00, "PDNG")
-    as_before = MessageScreening(gateway.database, gateway.vault, ALDER, lambda: 0)
-    assert report_rejection(gateway, raw, as_before) == "RJCT"
     gateway.bank.decide(name, "clear_hit")
     assert report_rejection(gateway, raw) == "RJCT"
 
@@ -182,17 +168,9 @@ def test_rejection_waits_for_screening_and_for_a_hit_on_a_payment_that_was_never
     gateway.bank.import_name("Lorcan Theviade")
     listed = prepare_payment(gateway, "Lorcan Theviade", 1)
     clean = prepare_payment(gateway, "Henrike Aldous", 1)
-    down = MessageScreening(gateway.database, gateway.vault, ALDER, lambda: 2**60, True)
-    assert [report_rejection(gateway, raw, down) for raw in (listed, clean)] == ["PDNG", "PDNG"]
+    assert [report_rejection(gateway, raw) for raw in (listed, clean)] == ["PDNG", "PDNG"]
     gateway.screen()
     assert [report_rejection(gateway, raw) for raw in (listed, clean)] == ["PDNG", "RJCT"]
-
-
-def decide_refund(gateway, id_):
-    """Return the status of a failed payment under `safe_refunds`."""
-    gate, row = build_refund_gate(gateway), SimpleNamespace(number=1, key=id_)
-    gateway.harness.index_new_blocks()
-    return gateway.run(gate.withhold([(row, None)], {1: Verdict("RJCT")}, is_repeat=True))[1].status
 
 
 def test_second_request_for_a_failed_payments_screening_keeps_its_result(gateway):
@@ -206,14 +184,16 @@ def test_second_request_for_a_failed_payments_screening_keeps_its_result(gateway
     assert gateway.run(gate.withhold(payments, {1: rejection})) == {1: rejection}
 
 
-@pytest.mark.parametrize("level", [8, NEWEST])
-def test_expired_hold_is_refunded_only_if_it_is_validly_cleared_and_not_seized(tmp_path, level):
-    with open_receiving_bank(tmp_path, level=level) as gateway:
+def test_expired_hold_is_refunded_only_if_it_is_validly_cleared_and_not_seized(tmp_path):
+    with open_receiving_bank(tmp_path) as gateway:
         name, write = "Halvard Isenkrau", gateway.database.write
         fund(gateway, 2 * AMOUNT_MINOR)
         payments = [submit_hit(gateway, name, AMOUNT_MINOR)]
         payments.append(submit_hit(gateway, "Brisca Nolvaren", AMOUNT_MINOR))
         hit_ids = [gateway.bank.find_hit(party)[1]["id"] for party in (name, "Brisca Nolvaren")]
+
+        def clear_with_signatures(connection, *arguments):
+            clear_signed(connection, gateway.vault, *arguments)
 
         def list_statuses(decision=None):
             for hit_id in hit_ids if decision else ():
@@ -225,20 +205,19 @@ def test_expired_hold_is_refunded_only_if_it_is_validly_cleared_and_not_seized(t
         assert list_statuses() == ["PDNG", "PDNG"]
         assert list_statuses(confirm_hit) == ["BLCK", "BLCK"]
         seize(gateway, gateway.account, payments[0])
-        assert list_statuses(clear_hit) == ["BLCK", "RJCT"]
+        assert list_statuses(clear_with_signatures) == ["BLCK", "RJCT"]
         assert decide_refund(gateway, gateway.receive(name).id) == "RJCT"  # another bank's hit
-        list_statuses(confirm_hit)
-        keys = {officer: LocalSigner.generate().key for officer in ("olga", "omar")}
-        gateway.run(write(update_log, gateway.vault, ALDER, Settings(four_eyes=True), keys, ""))
+        for party in name, "Brisca Nolvaren":
+            gateway.bank.decide(party, "confirm_hit")
         assert list_statuses(clear_hit) == ["BLCK", "PDNG"]
 
 
-def erase_hit_beside_a_cleared_one(connection, erased_id, cleared_id):
+def erase_hit_beside_a_cleared_one(connection, vault, erased_id, cleared_id):
     links = connection.execute(select(BLOCKED).filter_by(hit=bytes.fromhex(erased_id))).all()
     connection.execute(
         BLOCKED.insert(), [row._asdict() | {"hit": bytes.fromhex(cleared_id)} for row in links]
     )
-    clear_hit(connection, ALDER, cleared_id, 1)
+    clear_signed(connection, vault, ALDER, cleared_id, 1)
     person = connection.scalar(select(HITS.c.person).filter_by(id=bytes.fromhex(erased_id)))
     _erase_screening_data(connection, SimpleNamespace(ids=[person]))
 
@@ -275,13 +254,13 @@ def test_ledgers_block_outlives_its_hit_and_lifting_it_releases_one_payment(
         assert list_statuses() == ["BLCK", "RJCT", "BLCK"]
         confirm_hits()
         assert list_statuses() == ["BLCK"] * 3
-        gateway.run(write(erase_hit_beside_a_cleared_one, hit_ids[2], hit_ids[0]))
+        gateway.run(write(erase_hit_beside_a_cleared_one, gateway.vault, hit_ids[2], hit_ids[0]))
         assert list_statuses() == ["BLCK"] * 3
         gateway.run(write(lambda connection: connection.execute(BLOCKED.delete()).rowcount))
         assert list_statuses() == ["BLCK", "RJCT", "BLCK"]
-        books, gate = gateway.harness.books, SimpleNamespace(bank=ALDER)
+        books = gateway.harness.books
         assert gateway.run(books.run_query(find_lifted_ids, ALDER, 0))[0] == {ids[1]}
-        watch = PendingWatch(books, gateway.account.account, lambda: None, lambda: 0, gate)
+        watch = PendingWatch(books, ALDER, gateway.account.account, lambda: None, lambda: 0)
         assert [gateway.run(watch.check()) for _ in range(2)] == [1, 0]
         lift_block(gateway, gateway.scenario.digest(blocked))
         assert (list_statuses(), gateway.run(watch.check())) == (["BLCK", "RJCT", "RJCT"], 1)
@@ -295,6 +274,7 @@ def test_case_says_that_a_declined_payment_was_blocked_only_in_part(level_8_gate
     gateway, name = level_8_gateway, "Ysmay Corbelane"
     fund(gateway, 1_00)
     raw = submit_hit(gateway, name, 5_00, "!declined", options=0)
+    gateway.ledger.upgrade_to()
     gateway.bank.decide(name, "confirm_hit")
     assert "blocked only a part of its amount" in gateway.close_case(name).text
     fund(gateway, 4_00)

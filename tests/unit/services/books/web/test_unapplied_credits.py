@@ -14,7 +14,7 @@ from tallystick.services.compliance.cases.unlisted_hits import (
     derive_hit_id,
     hold_credit,
 )
-from tallystick.services.compliance.screening.hits import clear_hit, update_settings
+from tallystick.services.compliance.screening.hits import clear_hit
 from tallystick.services.compliance.screening.requests import (
     delete_requests,
     inbound_message_key,
@@ -276,7 +276,6 @@ def test_hit_that_opens_during_the_delivery_is_not_released_for_crediting_by_han
 def test_hit_that_opens_during_the_delivery_is_released_without_signatures(tmp_path, monkeypatch):
     with open_receiving_bank(tmp_path) as gateway:
         gateway.run(gateway.search.start())
-        gateway.enforce_four_eyes()
         payment = hold_delivered_credit(gateway)
         gateway.run(gateway.search.recover())
         with monkeypatch.context() as patch:  # the fraud service opens its books without the vault
@@ -284,7 +283,7 @@ def test_hit_that_opens_during_the_delivery_is_released_without_signatures(tmp_p
             gateway.work(4)
         assert gateway.read_blocked_minor(payment.raw) == 0
         signatures = gateway.bank.screening.screener.signatures
-        assert signatures._enforcing_banks == {ALDER}
+        assert signatures._banks_with_log == {ALDER}
         gateway.run(signatures.undo_unsigned_decisions(gateway.database))
         pass_grace_period(gateway)
         check_released_normally(gateway, payment)
@@ -293,7 +292,6 @@ def test_hit_that_opens_during_the_delivery_is_released_without_signatures(tmp_p
 def test_message_that_was_delivered_for_another_credit_releases_nothing(tmp_path):
     with open_receiving_bank(tmp_path) as gateway:
         gateway.run(gateway.search.start())
-        gateway.enforce_four_eyes()
         ledger, other = gateway.ledger, gateway.ledger.open(BIRCH)
         ledger.seal(ledger.make_issue(other, AMOUNT_MINOR))
         delivered = gateway.receive("Henrike Aldous")
@@ -333,10 +331,9 @@ def test_message_covers_only_the_payment_that_it_announces(gateway):
     assert "unique UETR" in gateway.decide_payment(name, "return_payment").text
 
 
-def test_exempt_bank_needs_no_message_and_other_credits_get_only_a_case(tmp_path):
+def test_exempt_bank_needs_no_message(tmp_path):
     with open_receiving_bank(tmp_path) as gateway:
-        default_search, clock = gateway.search, lambda: gateway.ledger.now_ms
-        books = gateway.harness.books
+        books, clock = gateway.harness.books, lambda: gateway.ledger.now_ms
         gateway.search = LostMessages(
             books, gateway.vault, None, ALDER, 5, ["birch & sons <bank>"], clock
         )
@@ -345,22 +342,11 @@ def test_exempt_bank_needs_no_message_and_other_credits_get_only_a_case(tmp_path
         assert not is_last_credit_unapplied(gateway)
         pass_grace_period(gateway)
         assert gateway.bank.read_json("/v1/cases")["cases"] == []
-        gateway.search = default_search
-        gateway.run(gateway.database.write(update_settings, ALDER, holds_back_hits=False))
-        credit = pay_without_message(gateway)
-        pass_grace_period(gateway)
-        (case,) = gateway.bank.read_json("/v1/cases")["cases"]
-        assert "without a message" in gateway.bank.sign_in().open(f"/cases/{case['number']}").text
-        assert (gateway.read_blocked_minor(credit.raw), is_last_credit_unapplied(gateway)) == (
-            0,
-            True,
-        )
 
 
 def test_gateway_clears_its_hit_without_signatures_only_with_a_message(tmp_path):
     with open_receiving_bank(tmp_path) as gateway:
         write, screener = gateway.database.write_durably, gateway.bank.screening.screener
-        gateway.enforce_four_eyes()
         pay_ahead_of_message(gateway, late := gateway.announce("Henrike Aldous"))
         forged = pay_without_message(gateway)
         pass_grace_period(gateway)
@@ -369,7 +355,7 @@ def test_gateway_clears_its_hit_without_signatures_only_with_a_message(tmp_path)
         gateway.run(write(clear_hit, ALDER, hit_id.hex(), 1))
         gateway.store_message(late.message)
         gateway.run(gateway.search.recover())
-        assert screener.signatures._enforcing_banks == {ALDER}
+        assert screener.signatures._banks_with_log == {ALDER}
         gateway.run(screener.signatures.undo_unsigned_decisions(gateway.database))
         gateway.work(4)
         assert (gateway.is_delivered(late), gateway.read_blocked_minor(late.raw)) == (True, 0)

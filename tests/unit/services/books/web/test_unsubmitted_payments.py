@@ -98,7 +98,6 @@ def test_failed_payment_is_screened_again_if_a_clearance_was_reversed(tmp_path, 
 def plant_unsigned_clearance(gateway):
     """Clear the customer's hit in the database, and return the fraud service's signature check."""
     gateway.bank.import_name(NAME)
-    gateway.enforce_four_eyes()
     refuse_payment(gateway, str(UUID(int=1, version=4)))
     hit_id = gateway.bank.find_hit(NAME)[1]["id"]
     gateway.run(gateway.database.write(clear_hit, ALDER, hit_id, gateway.ledger.now_ms))

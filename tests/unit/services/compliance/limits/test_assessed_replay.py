@@ -27,7 +27,6 @@ from tests.ledger_actions import limit_row
 def make_assessed_scenario() -> SettlementScenario:
     scenario = SettlementScenario()
     ledger = scenario.fake_ledger
-    ledger.upgrade_to()
 
     def pay_with_assessments(
         name: str, *results: tuple[object, Assessment], late: bool = False
@@ -102,7 +101,6 @@ async def test_replay_of_attested_rules_uses_only_recorded_results(database):
 async def test_basic_limits_and_tier_changes_are_replayed(database):
     scenario = SettlementScenario()
     ledger, alice = scenario.fake_ledger, scenario.alice
-    ledger.upgrade_to()
     ledger.seal(ledger.make_issue(alice, 90_000_00))
     amounts = 100_00, 900_00, CAP_MINOR + 1, 50_00
     scenario.seal(

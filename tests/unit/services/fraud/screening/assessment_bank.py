@@ -3,10 +3,8 @@
 from types import SimpleNamespace
 
 import pytest
-from msgspec.structs import replace
 
 from tallystick.contracts.aml.measures.assessments import MONITORING, SCREENING
-from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.governance_records import ATTESTER
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
@@ -20,7 +18,7 @@ from tallystick.services.fraud.monitoring.monitor import RuleMonitor
 from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.sql.connections import open_database
 from tallystick.wallet.keys.signers import LocalSigner
-from tests.books.ledgers import ALDER, BIRCH, CENTRAL, FakeLedger, make_test_genesis
+from tests.books.ledgers import ALDER, BIRCH, FakeLedger
 from tests.sim.crypto import derive_spend_key
 from tests.unit.services.fraud.screening.screening_bank import VARNIK, screening_bank
 from tests.unit.services.fraud.trained_models import strict_model
@@ -37,18 +35,17 @@ def sign_transaction(fake_ledger: FakeLedger, kind, sender, **fields) -> bytes:
 @pytest.fixture
 async def env(tmp_path, monkeypatch, request):
     """Alder Bank, whose attester is the service. Its customer has 100.00 USD. A parameter sets
-    the protocol level and the screening row's `if_missing`.
+    the screening row's `if_missing`.
     """
-    level, if_missing = getattr(request, "param", (NEWEST, 0))
+    if_missing = getattr(request, "param", 0)
     monkeypatch.setattr(score_requests, "TIME_BUDGET_S", 60)
-    ledger = FakeLedger(replace(make_test_genesis(), governor=CENTRAL))
+    ledger = FakeLedger()
     payer, attester, listed, other, stranger = (
         ledger.open(bank_id) for bank_id in (ALDER, ALDER, BIRCH, BIRCH, BIRCH)
     )
     ledger.seal(ledger.make_issue(payer, 100_00))
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
     async with screening_bank(database, ledger, tmp_path) as bank:
-        ledger.upgrade_to(level)
         rows = (
             LimitRow(SCREENING.number, 0, False, 0, REJECT, if_missing),
             LimitRow(MONITORING.number, 0, False, 0, HOLD),
@@ -80,8 +77,8 @@ async def env(tmp_path, monkeypatch, request):
         )
 
         async def submit(raw: bytes):
-            (attestation,) = await handler.score_payments([raw], ledger.now_ms, assess=True)
-            assert await handler.score_payments([raw], ledger.now_ms, assess=True) == [attestation]
+            (attestation,) = await handler.score_payments([raw], ledger.now_ms)
+            assert await handler.score_payments([raw], ledger.now_ms) == [attestation]
             assert [result.status for result in ledger.seal(attestation)] == [Status.SETTLED]
             return Assessment.from_value(TRANSACTION.decode(attestation).value), ledger.seal(raw)[0]
 

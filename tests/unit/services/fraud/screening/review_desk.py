@@ -5,7 +5,6 @@ from msgspec.structs import replace
 from sqlalchemy import delete, insert, select
 
 from tallystick import LocalSigner
-from tallystick.deploy.bank.signing_setup import update_log
 from tallystick.services.compliance.cases import signed_changes
 from tallystick.services.compliance.cases.actions import CaseAction, CaseChange, change_case
 from tallystick.services.compliance.cases.filing import file_alerts
@@ -16,19 +15,17 @@ from tallystick.services.compliance.screening.policy import (
 )
 from tallystick.services.database.visibility import Viewer, require_officer
 from tallystick.services.fraud.screening.entries import ListEntry
+from tallystick.services.fraud.screening.log_setup import update_log
 from tallystick.services.fraud.screening.screener import Screener
-from tallystick.wallet.core.screening_statements import compute_statement_digest
 from tests.books.ledgers import ALDER
+from tests.books.reviewers import REVIEWERS, sign
 from tests.unit.services.fraud.screening.screening_bank import VARNIK
 
-OLGA, OMAR, EVE, MALLORY = (LocalSigner.generate() for _ in range(4))
+OLGA, OMAR = REVIEWERS.values()
+EVE, MALLORY = LocalSigner.generate(), LocalSigner.generate()
 OFFICER = require_officer(Viewer("token:olga", participant=ALDER), compliance=True)
 SETTINGS = Settings(four_eyes=True, screening_threshold=80, require_payee_name=True)
 OTHERS = [ListEntry(name, "organization", name) for name in ("Quarnwick", "Zandovar", "Tolvermere")]
-
-
-def sign(signer, statement):
-    return signer.sign(compute_statement_digest(statement)).hex()
 
 
 class Desk:

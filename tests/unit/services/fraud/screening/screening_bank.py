@@ -11,7 +11,7 @@ from sqlalchemy import Connection, select
 
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.compliance.alerts import decrypt_alert_details
-from tallystick.services.compliance.screening.hits import BlockedPayment, clear_hit
+from tallystick.services.compliance.screening.hits import BlockedPayment
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.database.tables.screening import BLOCKED
@@ -27,6 +27,7 @@ from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.connections import Database
 from tests.books.ledgers import ALDER, BIRCH, AccountHolder, FakeLedger, load_books
+from tests.books.reviewers import clear_signed, sign_proposals, start_log
 
 VARNIK = ListEntry("7", "person", "VARNIK, Oskel", birth_dates=("1961",))
 
@@ -42,13 +43,27 @@ class ScreeningBank:
             books.database,
         )
         self._indexed_blocks = len(ledger.blocks)
+        self.pins: dict[str, str] = {}
+        self.restart()
+
+    async def start_log(self) -> None:
+        self.pins[str(ALDER)] = await self.database.write_durably(start_log, self.vault, ALDER)
         self.restart()
 
     def restart(self) -> None:
-        self.screener = Screener(self.books, self.vault, 80)
+        self.screener = Screener(self.books, self.vault, 80, pins=self.pins)
         self.background = BackgroundScreening(self.screener, lambda: self.fake_ledger.now_ms)
 
     async def publish_list(self, *entries: ListEntry, bank: int = ALDER) -> None:
+        """Put a list in force, with the reviewers' signatures on what it removes."""
+        arguments = import_list, bank, "test", SanctionsList(entries), 1
+        await self.database.write_durably(*arguments)
+        if await self.database.write_durably(sign_proposals, bank):
+            await self.database.write_durably(*arguments)
+        await self.screener.reload_lists()
+
+    async def import_list(self, *entries: ListEntry, bank: int = ALDER) -> None:
+        """Import a list as the operator alone can."""
         await self.database.write_durably(import_list, bank, "test", SanctionsList(entries), 1)
         await self.screener.reload_lists()
 
@@ -100,13 +115,13 @@ class ScreeningBank:
 
     async def clear_latest_hit(self) -> None:
         await self.database.write_durably(
-            clear_hit, ALDER, (await self.read_alerts())[-1][1].hit, 2
+            clear_signed, self.vault, ALDER, (await self.read_alerts())[-1][1].hit, 2
         )
 
 
 @asynccontextmanager
 async def screening_bank(
-    database: Database, ledger: FakeLedger, folder: Path
+    database: Database, ledger: FakeLedger, folder: Path, *, has_log: bool = True
 ) -> AsyncIterator[ScreeningBank]:
     books = await load_books(database, ledger)
     books.vault = vault = Vault(open_key_database("sqlite:///people-keys.sqlite", folder))
@@ -115,7 +130,10 @@ async def screening_bank(
         with pytest.MonkeyPatch.context() as patch:
             # Tests read a hit's alert as soon as they have the result.
             patch.setattr("tallystick.services.fraud.screening.screener.RECORDING_WAIT_S", 60)
-            yield ScreeningBank(ledger, books, vault)
+            bank = ScreeningBank(ledger, books, vault)
+            if has_log:
+                await bank.start_log()
+            yield bank
     finally:
         vault.close()
 

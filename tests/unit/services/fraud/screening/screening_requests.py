@@ -8,7 +8,6 @@ from tallystick.services.compliance.screening.lists import list_versions
 from tallystick.services.compliance.screening.requests import (
     ScreeningRequest,
     add_requests,
-    incoming_request_key,
     outgoing_request_key,
 )
 from tallystick.services.iso.messages.data_subjects import resolve_data_subjects
@@ -44,14 +43,12 @@ async def bank(parties, tmp_path):
 
 
 async def request_screening(bank, parties, text: str, position: int | None = None) -> None:
-    """Request the screening of a message as the gateway does."""
+    """Request the screening of a message as the gateway does. With a `position`, store the request
+    that a gateway up to 0.6.0 left for a payment which it had already delivered.
+    """
     message, account = parse_single_message(text), parties.gateway.account
     (subjects,) = resolve_data_subjects(bank.vault, [(message.content, message.canonical)], {})
-    key = (
-        outgoing_request_key(account, bytes(32))
-        if position is None
-        else incoming_request_key(position)
-    )
+    key = outgoing_request_key(account, bytes(32)) if position is None else position.to_bytes(8)
     until_ms = parties.fake_ledger.now_ms if position is None else 0
     named = extract_parties(message.canonical)
     request = ScreeningRequest(key, ALDER, account, position, until_ms, subjects, named)

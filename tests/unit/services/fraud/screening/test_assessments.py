@@ -1,4 +1,4 @@
-"""The service's one attestation per payment, as the ledger enforces it at protocol level 4."""
+"""The service's one attestation per payment, as the ledger enforces it."""
 
 from hashlib import sha256
 
@@ -13,7 +13,6 @@ from tallystick.network.wire.transactions import (
     ChangePolicy,
     Instruction,
     Restrict,
-    Subject,
 )
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.network.wire.transactions.controls import (
@@ -107,7 +106,7 @@ async def test_bank_can_release_hit_on_its_root_account(env):
 async def test_repeated_request_is_screened_against_current_list(env):
     await env.bank.name(env.other, "Marta Quill")
     raw = env.fake_ledger.make_transfer(env.payer, env.other, 1_00)
-    (unordered,) = await env.handler.score_payments([raw], env.fake_ledger.now_ms, assess=True)
+    (unordered,) = await env.handler.score_payments([raw], env.fake_ledger.now_ms)
     first = Assessment.from_value(TRANSACTION.decode(unordered).value)
     assert first.screening_hit is False
     await env.bank.publish_list(VARNIK, replace(VARNIK, id="8", name="QUILL, Marta"))
@@ -120,7 +119,7 @@ async def test_payer_cannot_bypass_screening_hit_by_waiting_for_expiry(env):
     transactions = [
         ledger.make_transfer(env.payer, payee, 1_00) for payee in (env.listed, env.other)
     ]
-    attestations = await env.handler.score_payments(transactions, ledger.now_ms, assess=True)
+    attestations = await env.handler.score_payments(transactions, ledger.now_ms)
     ledger.seal(*attestations)
     ledger.now_ms += 2 * SCORE_VALIDITY_MS
     assert [result.status for result in ledger.seal(*transactions)] == [
@@ -167,20 +166,15 @@ async def test_required_assessment_cannot_be_saved_for_later(env, is_required):
 
 async def test_unordered_assessment_is_not_reused_after_expiry(env):
     raw = env.fake_ledger.make_transfer(env.payer, env.other, 1_00)
-    first = await env.handler.score_payments([raw], env.fake_ledger.now_ms, assess=True)
+    first = await env.handler.score_payments([raw], env.fake_ledger.now_ms)
     assert (
-        await env.handler.score_payments(
-            [raw], env.fake_ledger.now_ms + SCORE_VALIDITY_MS, assess=True
-        )
-        != first
+        await env.handler.score_payments([raw], env.fake_ledger.now_ms + SCORE_VALIDITY_MS) != first
     )
 
 
 async def test_assessment_basis_hash_identifies_sources_but_is_unpredictable(env):
     transactions = [env.fake_ledger.make_transfer(env.payer, env.listed, 1_00) for _ in range(2)]
-    attestations = await env.handler.score_payments(
-        transactions, env.fake_ledger.now_ms, assess=True
-    )
+    attestations = await env.handler.score_payments(transactions, env.fake_ledger.now_ms)
     first_basis, second_basis = (
         TRANSACTION.decode(attestation).basis for attestation in attestations
     )
@@ -209,15 +203,5 @@ async def test_every_instruction_leg_is_screened(env):
         Leg(env.payer.account, payee.account, "USD", 1_00) for payee in (env.other, env.listed)
     )
     raw = sign_transaction(env.fake_ledger, Instruction, env.payer, legs=legs)
-    (attestation,) = await env.handler.score_payments([raw], env.fake_ledger.now_ms, assess=True)
+    (attestation,) = await env.handler.score_payments([raw], env.fake_ledger.now_ms)
     assert Assessment.from_value(TRANSACTION.decode(attestation).value).screening_hit
-
-
-async def test_node_below_level_4_gets_only_scores(env):
-    transactions = (
-        env.fake_ledger.make_transfer(env.payer, env.listed, 1_00),
-        env.fake_ledger.make_holdable_payment(env.payer, env.listed, 1_00),
-    )
-    (attestation,) = await env.handler.score_payments(transactions, env.fake_ledger.now_ms)
-    assert TRANSACTION.decode(attestation).subject == Subject.SCORE
-    assert await env.bank.read_alerts() == []

@@ -12,11 +12,13 @@ from tallystick.cli.fraud.commands import fraud_app
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.services.compliance.cases.blocked_amount_queries import BlockedAmount
 from tallystick.services.database.read_snapshot import Books
+from tallystick.services.fraud.config import load_config
 from tallystick.services.personal_data.key_database import open_key_database
 from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.connections import open_database
 from tests.books.ledgers import ALDER, FakeLedger
+from tests.books.reviewers import REVIEWER_KEYS
 from tests.unit.services.fraud.screening.screening_bank import ScreeningBank, screening_bank
 
 HEADER = "id,schema,name,aliases,last_seen\n"
@@ -42,7 +44,7 @@ def screening(tmp_path, monkeypatch):
 
     async def populate() -> None:
         database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
-        async with screening_bank(database, ledger, tmp_path):
+        async with screening_bank(database, ledger, tmp_path, has_log=False):
             await database.close()
 
     def run_command(*args: str, file: str = "", bank: object = ALDER) -> tuple[int, str]:
@@ -87,6 +89,49 @@ def test_only_complete_and_current_list_is_imported(screening):
     assert status["unprotected"][0].startswith("Nothing stops a payment with a hit in")
     assert (screening("remove", "eu")[0], screening("remove", "eu")[0]) == (0, 1)
     assert "No list is in force" in screening("status")[1]
+
+
+REVIEWERS = [f"{name}={key.hex()}" for name, key in REVIEWER_KEYS.items()]
+
+
+def test_naming_reviewers_starts_and_pins_the_log(screening, tmp_path):
+    def set_reviewers(*options):
+        return json.loads(screening("set-reviewers", *REVIEWERS, *options, "--json")[1])
+
+    screening("import", "opensanctions", "eu.csv", "--name", "eu", file=LIST)
+    assert "fraud screening set-reviewers" in screening("status")[1]
+    result, config = set_reviewers(), tmp_path / "fraud.toml"
+    assert load_config(config).screening_log == {str(ALDER): result["pin"]}
+    assert "Restart the fraud service" in result["warnings"][0]
+    assert set_reviewers() == result | {"warnings": []}
+    assert "set-reviewers" not in screening("status")[1]
+    code, output = screening("remove", "eu")
+    assert (code, "Have two reviewers run" in output) == (1, True)
+    assert "removal_allowance = 5" in str(set_reviewers("--removal-allowance", "5")["warnings"])
+    config.write_text(config.read_text().replace(result["pin"], "ab"))
+    assert "Replace the lost screening log" in str(set_reviewers()["warnings"])
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        REVIEWERS[:1],
+        [REVIEWERS[0], REVIEWERS[0].replace("anna", "eve")],
+        [REVIEWERS[0], REVIEWERS[1].replace("ben.okafor", "anna.keller")],
+        [REVIEWERS[0], REVIEWERS[1][:-2]],
+        [REVIEWERS[0], REVIEWERS[1].removeprefix("ben.okafor")],
+    ],
+    ids=["one reviewer", "one key", "one name", "short key", "no name"],
+)
+def test_reviewers_need_two_names_and_two_keys(screening, tmp_path, arguments):
+    assert screening("set-reviewers", *arguments)[0] == 1
+    assert not load_config(tmp_path / "fraud.toml").screening_log
+
+
+def test_reviewers_of_a_bank_with_a_bank_toml_are_left_to_bank_setup(screening, tmp_path):
+    (tmp_path / "bank.toml").touch()
+    code, output = screening("set-reviewers", *REVIEWERS, "--config", "fraud/fraud.toml")
+    assert (code, "tallystick bank setup" in output) == (1, True)
 
 
 def test_status_does_not_count_accounts_that_setup_opened(screening, tmp_path):

@@ -10,13 +10,13 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.transactions import Instruction
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.services.compliance.restores.dormant_hits import reopen_cleared_hits
-from tallystick.services.compliance.screening.hits import clear_hit
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.fraud.payment_source import BEFORE_ALL, fetch_payments_after
 from tallystick.services.fraud.screening import late_screening
 from tallystick.services.fraud.screening.entries import ListEntry
 from tallystick.services.personal_data.payee_directory import PAYEES
 from tests.books.ledgers import ALDER
+from tests.books.reviewers import clear_signed
 from tests.books.settlement import Leg, Resolve, ResolveAction
 from tests.unit.services.fraud.screening.assessment_bank import env, sign_transaction
 from tests.unit.services.fraud.screening.screening_bank import VARNIK
@@ -117,7 +117,7 @@ async def test_cleared_party_is_not_searched_and_stays_dormant_after_a_restore(e
     await bank.run_until_idle()
     assert len(await list_alerted_payments(env)) == 2
     for hit in {details.hit for _, details in await bank.read_alerts()}:
-        await bank.database.write(clear_hit, ALDER, hit, 2)
+        await bank.database.write(clear_signed, bank.vault, ALDER, hit, 2)
     await bank.database.write(lambda store: store.execute(delete(ALERTS)).rowcount)  # no open case
     pages = spy_on_pages(monkeypatch)
     await bank.publish_list(VARNIK, BAKERY, ListEntry("9", "organization", "Zzyx Quarry"))

@@ -2,7 +2,6 @@
 
 import pytest
 
-from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.people.erasure import delete_records, destroy_keys, erase_subject
@@ -23,7 +22,7 @@ from tests.unit.services.fraud.screening.assessment_bank import REJECT, env
 __all__ = ["env"]  # fixtures
 
 
-@pytest.mark.parametrize("env", [(NEWEST, REJECT)], indirect=True)
+@pytest.mark.parametrize("env", [REJECT], indirect=True)
 @pytest.mark.parametrize("is_stored_during_erasure", [False, True])
 async def test_outgoing_payment_of_erased_party_has_no_result(env, is_stored_during_erasure):
     ledger, books, vault = env.fake_ledger, env.bank.books, env.bank.vault

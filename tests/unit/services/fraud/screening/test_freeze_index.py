@@ -14,6 +14,7 @@ from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, re
 from tallystick.services.personal_data import vault
 from tests.books.hub_customers import ERIKA, MAX, serve_hub_bank
 from tests.books.ledgers import ALDER
+from tests.books.reviewers import clear_signed
 
 FIRST, SECOND = f"iban:{ERIKA[1]}", f"iban:{MAX[1]}"
 
@@ -59,7 +60,7 @@ def test_freezes_of_other_customers_are_decrypted_once(bank, monkeypatch):
 def test_next_batch_sees_a_freeze_a_clearance_and_a_restore(bank):
     hit_id = freeze(bank, FIRST)
     assert (is_frozen(bank, FIRST), is_frozen(bank, SECOND)) == (True, False)
-    write(bank, hits.clear_hit, ALDER, hit_id.hex(), 2)
+    write(bank, clear_signed, bank.vault, ALDER, hit_id.hex(), 2)
     freeze(bank, SECOND)
     assert (is_frozen(bank, FIRST), is_frozen(bank, SECOND)) == (False, True)
     write(bank, reopen_decisions, bank.vault, 3)

@@ -24,23 +24,17 @@ from tallystick.services.database.tables.screening import LOG
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.sql import batches, row_spool
 from tests.books.ledgers import ALDER
-from tests.unit.services.fraud.screening.review_desk import OFFICER, OLGA, OMAR, desk, sign
+from tests.books.reviewers import sign
+from tests.unit.services.fraud.screening.review_desk import OFFICER, OLGA, OMAR, desk
 from tests.unit.services.fraud.screening.screening_bank import screening_bank
 from tests.unit.services.fraud.screening.screening_requests import parties
 
 __all__ = ["desk", "parties"]  # fixtures
 
 
-@pytest.fixture(scope="module")
-def ledger(parties):
-    for level in range(2, 11):
-        parties.fake_ledger.raise_level(level)
-    return parties.fake_ledger
-
-
 @pytest.fixture
-async def bank(ledger, database, tmp_path):
-    async with screening_bank(database, ledger, tmp_path) as instance:
+async def bank(parties, database, tmp_path):
+    async with screening_bank(database, parties.fake_ledger, tmp_path) as instance:
         yield instance
 
 
@@ -84,7 +78,7 @@ async def test_each_reviewer_signs_a_full_batch_once(desk):
     assert await list_queue(desk) == await desk.read(hit_batches.list_waiting_batches, ALDER) == []
 
 
-async def test_signature_covers_exactly_its_hits_until_one_is_decided(desk, monkeypatch):
+async def test_signature_covers_exactly_its_hits_until_one_is_decided(desk):
     await add_hits(desk, 2)
     queued = await list_queue(desk, HitOrder.WEAKEST)
     assert [item.hit.party.name for item in queued] == ["Oskel Varnick", "Zandovar", "Zandovar"]
@@ -99,11 +93,6 @@ async def test_signature_covers_exactly_its_hits_until_one_is_decided(desk, monk
     with pytest.raises(Refused, match="no open hit"):
         await clear_batch(desk, ids, OMAR, ids[1:])
     assert await clear_batch(desk, ids[1:], OMAR) == 2
-    for name, value in ("is_earlier_release_connected", True), ("get_protocol_level", 9):
-        with monkeypatch.context() as patch:
-            patch.setattr(hit_batches, name, lambda _, value=value: value)
-            with pytest.raises(Refused, match="level 10, and no service of an earlier release"):
-                await clear_batch(desk, ids[1:], OLGA)
 
 
 async def test_pages_reach_every_hit_in_every_order(desk, monkeypatch):

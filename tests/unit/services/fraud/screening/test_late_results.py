@@ -2,7 +2,6 @@
 
 import pytest
 
-from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.services.compliance.cases.pending_payments import list_pending_payments
@@ -16,7 +15,7 @@ from tests.unit.services.fraud.screening.assessment_bank import HOLD, env
 
 __all__ = ["env"]  # fixtures
 
-HOLD_IF_MISSING = pytest.mark.parametrize("env", [(NEWEST, HOLD)], indirect=True)
+HOLD_IF_MISSING = pytest.mark.parametrize("env", [HOLD], indirect=True)
 
 
 def hold_payments(env, *payments) -> None:
@@ -98,10 +97,3 @@ async def test_rule_that_matched_only_before_the_attempt_keeps_the_hold(env):
     hold_payments(env, (env.other, 2))
     service = Service(env)
     assert (await service.list_held_amounts(), len(service.sent)) == ([2], 1)
-
-
-@pytest.mark.parametrize("env", [(7, HOLD)], indirect=True)
-async def test_nothing_is_attested_late_below_level_8(env):
-    hold_payments(env, (env.other, 2))
-    service = Service(env)
-    assert (await service.list_held_amounts(), service.sent) == ([2], [])

@@ -84,9 +84,7 @@ async def test_credential_of_holdable_payment_is_kept_for_rescreening(env):
 async def test_hit_is_reported_as_possible_match_until_confirmed(env):
     async def assess() -> int:
         raw = env.fake_ledger.make_holdable_payment(env.payer, env.listed, 1_00)
-        (attestation,) = await env.handler.score_payments(
-            [raw], env.fake_ledger.now_ms, assess=True
-        )
+        (attestation,) = await env.handler.score_payments([raw], env.fake_ledger.now_ms)
         return TRANSACTION.decode(attestation).value
 
     assert await assess() & POSSIBLE_MATCH

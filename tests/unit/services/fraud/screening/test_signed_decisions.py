@@ -6,12 +6,12 @@ from msgspec.structs import replace
 from sqlalchemy import delete, insert, select, update
 
 from tallystick.common.errors import OperationalError
-from tallystick.deploy.bank.signing_setup import update_log
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.backup.screening_state import (
     merge_screening_state,
     read_lists_and_hits,
 )
+from tallystick.services.compliance.cases import signed_changes
 from tallystick.services.compliance.cases.actions import CaseAction
 from tallystick.services.compliance.cases.queries import load_case_file
 from tallystick.services.compliance.screening import hits, lists, signed_log
@@ -32,8 +32,10 @@ from tallystick.services.fraud.screening import signature_check
 from tallystick.services.fraud.screening.embargoes import read_embargoes, replace_embargoes
 from tallystick.services.fraud.screening.entries import ListEntry, encode_entries
 from tallystick.services.fraud.screening.list_import import remove_list
-from tallystick.wallet.core.screening_statements import compute_statement_digest
+from tallystick.services.fraud.screening.log_setup import update_log
+from tallystick.wallet.core.screening_statements import compute_change_id, compute_statement_digest
 from tests.books.ledgers import ALDER
+from tests.books.reviewers import sign, sign_change
 from tests.unit.services.fraud.screening.review_desk import (
     EVE,
     MALLORY,
@@ -43,7 +45,6 @@ from tests.unit.services.fraud.screening.review_desk import (
     OTHERS,
     SETTINGS,
     desk,
-    sign,
 )
 from tests.unit.services.fraud.screening.screening_bank import VARNIK
 from tests.unit.services.fraud.screening.screening_requests import bank, parties
@@ -122,22 +123,22 @@ async def test_edited_row_and_self_appointed_reviewers_clear_nothing(desk):
 
 async def test_small_removals_add_up_against_the_signed_allowance(desk):
     await desk.set_up(removal_allowance=2)
-    await desk.bank.publish_list(*OTHERS)
+    await desk.bank.import_list(*OTHERS)
     assert await desk.is_hit()  # the allowance is not signed yet
-    await desk.bank.publish_list(VARNIK, *OTHERS)
+    await desk.bank.import_list(VARNIK, *OTHERS)
     await desk.approve()
     for count in (2, 1):
-        await desk.bank.publish_list(VARNIK, *OTHERS[:count])
+        await desk.bank.import_list(VARNIK, *OTHERS[:count])
         assert (await desk.read(lists.list_versions))[0].entries == count + 1
     await desk.bank.name(desk.parties.twin, "Zandovar")
-    await desk.bank.publish_list(*OTHERS[:2])
+    await desk.bank.import_list(*OTHERS[:2])
     assert await desk.is_hit()
     assert await desk.bank.is_hit(desk.parties.own, desk.parties.twin)
     assert (await desk.approve()).names == ["VARNIK, Oskel (7)"]
-    await desk.bank.publish_list(*OTHERS[:2])
+    await desk.bank.import_list(*OTHERS[:2])
     assert await desk.is_hit() is False
-    await desk.bank.publish_list(VARNIK, *OTHERS)
-    await desk.bank.publish_list(OTHERS[0])
+    await desk.bank.import_list(VARNIK, *OTHERS)
+    await desk.bank.import_list(OTHERS[0])
     assert await desk.is_hit()  # the signatures covered only the earlier listing
 
 
@@ -145,9 +146,9 @@ async def test_unsigned_removals_never_keep_out_a_new_entry(desk):
     await desk.set_up()
     fillers = [ListEntry(f"F{n}", "organization", f"Tolvermere {n}") for n in range(24)]
     for count in (24, 16, 8):
-        await desk.bank.publish_list(VARNIK, *fillers[:count])
+        await desk.bank.import_list(VARNIK, *fillers[:count])
     await desk.bank.name(desk.parties.twin, "Zandovar")
-    await desk.bank.publish_list(VARNIK, OTHERS[1])
+    await desk.bank.import_list(VARNIK, OTHERS[1])
     assert await desk.bank.is_hit(desk.parties.own, desk.parties.twin)
     assert (await desk.read(lists.list_versions))[0].entries == 1 + len(OTHERS + fillers)
 
@@ -155,15 +156,15 @@ async def test_unsigned_removals_never_keep_out_a_new_entry(desk):
 async def test_truncated_list_is_refused_while_a_removal_waits(desk):
     fillers = [ListEntry(f"F{n}", "organization", f"Tolvermere {n}") for n in range(24)]
     for count in (24, 23):
-        await desk.bank.publish_list(*fillers[:count])
+        await desk.bank.import_list(*fillers[:count])
     with pytest.raises(OperationalError, match="has 12 entries, but the one in force has 23"):
-        await desk.bank.publish_list(*fillers[:12])
-    await desk.bank.publish_list(*fillers[:13])
+        await desk.bank.import_list(*fillers[:12])
+    await desk.bank.import_list(*fillers[:13])
 
 
 async def test_removals_and_corrections_are_listed_apart(desk):
     renamed, renumbered = replace(OTHERS[0], name="Quarnwyck"), replace(OTHERS[1], id="Z2")
-    await desk.bank.publish_list(replace(VARNIK, birth_dates=("1962",)), renamed, renumbered)
+    await desk.bank.import_list(replace(VARNIK, birth_dates=("1962",)), renamed, renumbered)
     change = await desk.approve()
     assert change.removals == ["Tolvermere (Tolvermere)"]
     assert change.corrections == [
@@ -202,7 +203,7 @@ async def test_altered_entry_counts_as_a_removal_but_a_new_alias_does_not(desk):
         ({"aliases": ("Oz",), "remarks": "Moved."}, 0),
     ):
         put_back = await desk.save(LISTS, LOG)
-        await desk.bank.publish_list(replace(VARNIK, **change), *OTHERS)
+        await desk.bank.import_list(replace(VARNIK, **change), *OTHERS)
         assert len(await desk.read(signed_log.list_proposals, ALDER)) == count
         assert await desk.is_hit()
         await put_back()
@@ -229,7 +230,7 @@ async def test_list_that_was_edited_in_the_database_clears_nothing(desk):
     assert await desk.is_hit()
     await desk.restart()
     assert await desk.is_hit() is None
-    await desk.bank.publish_list(VARNIK, *OTHERS)
+    await desk.bank.import_list(VARNIK, *OTHERS)
     assert await desk.is_hit()
 
 
@@ -239,23 +240,90 @@ async def test_weaker_settings_apply_only_once_signed(desk):
     await desk.restart(100, require_payee_name=False)
     assert await desk.is_hit()
     assert await desk.bank.is_hit(desk.parties.own, desk.parties.twin) is None
-    for name in ("dual_clearing", "holds_back_hits"):
-        with pytest.raises(OperationalError, match="four_eyes"):
-            await desk.write(hits.update_settings, ALDER, **{name: False})
     await desk.approve()
     assert await desk.is_hit() is False
 
 
-async def test_turning_off_needs_signatures_and_turning_on_keeps_decisions(desk):
-    await desk.set_up(four_eyes=False)
-    await desk.clear(OLGA)
-    await desk.approve()
-    await desk.set_up(four_eyes=False)
-    await desk.decide()
+async def end_log(desk):
+    """Store the entry with which reviewers turned `four_eyes` off under release 0.6.0."""
+    await desk.write(sign_change, ALDER, replace(SETTINGS, four_eyes=False))
+    desk.pin = next(reversed((await desk.read(signed_log.read_policy, ALDER)).pins))
+
+
+async def remove_log(desk):
+    """Leave the database of a bank that never had `four_eyes`."""
+    await desk.execute(delete(LOG))
+    desk.pin = ""
+
+
+@pytest.mark.parametrize("lose_log", [end_log, remove_log])
+async def test_without_a_log_hits_are_found_and_none_can_be_cleared(desk, lose_log):
+    await lose_log(desk)
+    await desk.restart()
+    for signature in "", sign(OLGA, "Anything."):
+        with pytest.raises(Refused, match=r"not been started.*fraud screening set-reviewers"):
+            await desk.decide(signature)
+    assert await desk.is_hit()
+    await desk.decide(action=CaseAction.CONFIRM_HIT)
     await desk.set_up()
-    await desk.sweep()
-    assert (await desk.read(signed_log.read_policy, ALDER)).is_enforced
+    await desk.clear(OLGA, OMAR)
     assert await desk.is_hit() is False
+
+
+@pytest.mark.parametrize("lose_log", [end_log, remove_log])
+async def test_stored_unsigned_clearance_counts_once_the_log_has_adopted_it(
+    desk, lose_log, monkeypatch
+):
+    await lose_log(desk)
+    await desk.execute(update(HITS).values(state="cleared", decided_ms=1))
+    await desk.restart()
+    assert await desk.is_hit() is None
+    assert desk.bank.screener.status.errors == {"screening payments": signed_log.NOT_STARTED}
+    await desk.sweep()
+    assert (await desk.read(hits.count_hits, ALDER))["cleared"] == 1
+    await desk.set_up()
+    monkeypatch.setattr(signed_log, "_VERIFIED", {})  # every entry is replayed
+    await desk.sweep()
+    assert await desk.is_hit() is False
+
+    # The adoption ends with a confirmation, like a signed clearance.
+    await desk.decide(action=CaseAction.CONFIRM_HIT)
+    await desk.execute(update(HITS).values(state="cleared"))
+    assert await desk.is_hit() is None
+
+
+async def test_signed_clearance_of_an_ended_log_does_not_outlive_its_reversal(desk):
+    await desk.clear(OLGA, OMAR)
+    await end_log(desk)
+    await desk.restart()
+    await desk.decide(action=CaseAction.CONFIRM_HIT)  # which the ended log does not record
+    put_back = await desk.save(HITS)
+    await desk.execute(update(HITS).values(state="cleared"))
+    assert await desk.is_hit() is None
+    await put_back()
+    await desk.set_up()
+    await desk.execute(update(HITS).values(state="cleared"))
+    assert await desk.is_hit() is None
+
+
+async def test_stored_unsigned_first_approval_is_no_signature(desk):
+    await remove_log(desk)
+    await desk.execute(update(HITS).values(first_approver="an officer"))
+    await desk.set_up()
+    (hit,) = await desk.read(hits.list_uncleared_hits, desk.bank.vault, ALDER)
+    assert hit.first_approver is None
+    await desk.clear(OMAR)
+    assert await desk.is_hit()
+
+
+async def test_stored_proposal_to_end_the_log_cannot_be_signed(desk):
+    ending = replace(SETTINGS, four_eyes=False)
+    statement = (await desk.read(signed_log.read_policy, ALDER)).build_statement(ending)
+    await desk.write(signed_log.add_signature, ALDER, ending, sign(OLGA, statement))
+    assert await desk.read(signed_changes.list_changes, ALDER) == []
+    second = compute_change_id(statement), sign(OMAR, statement)
+    with pytest.raises(Refused, match="No such change"):
+        await signed_changes.decide_change(desk.bank.books, OFFICER, *second, 2)
 
 
 @pytest.mark.parametrize("damage", ["deleted", "unsigned entry", "other pin"])
@@ -294,7 +362,7 @@ async def test_restore_voids_earlier_signatures(desk, is_store_lost):
     old_state = await desk.read(read_lists_and_hits)
     await restore_backup()
     await desk.write(merge_screening_state, desk.bank.vault, old_state)
-    await desk.bank.publish_list(VARNIK, *OTHERS)
+    await desk.bank.import_list(VARNIK, *OTHERS)
     assert await desk.is_hit()
     with pytest.raises(Refused, match="has changed"):
         await desk.decide(signature)
