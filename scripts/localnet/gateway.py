@@ -72,6 +72,8 @@ class LocalGateway:
     """The folder of the books service whose settings are copied, if not the network's own."""
     bics: Mapping[str, str] = field(default_factory=lambda: BICS)
     """The banks in its payee directory."""
+    home: Path | None = None
+    """Its folder, if that is not `hubs/BANK` in the network's."""
     program: Sequence[str] = field(default_factory=tallystick_command)
     """The `tallystick` command that runs its services."""
     process: ChildProcess | None = None
@@ -86,7 +88,7 @@ class LocalGateway:
 
     @property
     def folder(self) -> Path:
-        return self.network.folder / "hubs" / self.bank
+        return self.home or self.network.folder / "hubs" / self.bank
 
     @property
     def config(self) -> Path:

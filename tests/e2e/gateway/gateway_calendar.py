@@ -9,17 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from localnet.gateway import LocalGateway
-from localnet.network import LocalNetwork
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.transactions.queues import BusinessDay, date_to_number
 from tallystick.services.iso.messages.payment_status import PENDING, Verdict
-from tallystick.testing import RunningNetwork
+from tests.e2e.gateway.gateway_network import GatewayNetwork, run_gateway_network
 from tests.e2e.gateway.stepped_gateway import (
     build_message,
 )
-from tests.networks import run_network
 from tests.unit.network.iso20022.samples import DAY, UETR, to_sepa
 
 CUSTOMER, BANK, RETURN = "pacs.008.001.08", "pacs.009.001.08", "pacs.004.001.09"
@@ -46,11 +43,11 @@ def about(uetr: str, name: str, payment: str = CUSTOMER) -> str:
 
 
 @pytest.fixture(scope="module")
-def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GatewayNetwork]:
     """A network on which today is open in euros, and past its cut-offs in dollars."""
     folder = tmp_path_factory.mktemp("attempts") / "network"
     parameters = Parameters(window_ms=1_000, idle_block_ms=500)
-    with run_network(folder, members=1, parameters=parameters) as network:
+    with run_gateway_network(folder, parameters=parameters) as network:
         network.start_books()
         for bank, currency in (("bank-a", "EUR"), ("bank-a", "USD"), ("bank-b", "EUR")):
             network.fund(network.account(bank), "100.00", currency)
@@ -58,12 +55,11 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
             for currency, cutoff_h in (("EUR", 2), ("USD", -1)):
                 days = [business_day(0, -2, cutoff_h, 3), business_day(1, 4, 5, 6)]
                 assert issuer.set_calendar(issuer.plan_calendar(currency, days))
-        LocalGateway(LocalNetwork(network.folder), "bank-a", passes=False).create_config()
         yield network
 
 
 @pytest.fixture
-def new_gateway_dir(net: RunningNetwork, tmp_path: Path) -> Callable[..., Path]:
+def new_gateway_dir(net: GatewayNetwork, tmp_path: Path) -> Callable[..., Path]:
     """Return a function that restores a gateway's folder, by default from an empty backup."""
     numbers = itertools.count()
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import shutil
-from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from email import message_from_bytes
 from pathlib import Path
@@ -11,38 +10,19 @@ import aiohttp
 import pytest
 
 from localnet.gateway import LocalGateway
-from localnet.network import LocalNetwork
 from localnet.waiting import TIMEOUT_S
 from tallystick.network.transport.https_client import pinned_tls_context
 from tallystick.services.compliance.screening.lists import ListVersion, activate_list
+from tests.e2e.gateway.gateway_network import run_gateway_network
 from tests.e2e.gateway.stepped_gateway import run_gateway
-from tests.networks import run_network
 
 
 @pytest.fixture(scope="module")
 def payer(tmp_path_factory):
-    """Yield bank-a's gateway, which is not running. That of bank-b receives in another thread."""
-
-    async def receive():
-        async with run_gateway(payee.folder) as hub:
-            started.set_result(await hub.gateway.server.start("127.0.0.1", payee.port))
-            await asyncio.wrap_future(stopped)
-            await hub.gateway.server.stop()
-
-    folder = tmp_path_factory.mktemp("gateway-budget") / "network"
-    with run_network(folder, members=1) as net, ThreadPoolExecutor() as pool:
-        net.fund(net.account("bank-a"), "100000.00", "EUR")
-        payer, payee = (LocalGateway(LocalNetwork(folder), name) for name in ("bank-a", "bank-b"))
-        payer.create_config()
-        payee.create_config()
-        payer.trust_gateway(payee)
-        started, stopped = Future(), Future()
-        pool.submit(asyncio.run, receive())
-        try:
-            started.result(TIMEOUT_S)
-            yield payer
-        finally:
-            stopped.set_result(None)
+    """Yield bank-a's gateway, which is not running."""
+    with run_gateway_network(tmp_path_factory.mktemp("gateway-pair") / "network") as net:
+        net.fund(net.settlement("bank-a"), "100000.00", "EUR")
+        yield net.gateways["bank-a"]
 
 
 @asynccontextmanager
@@ -50,7 +30,7 @@ async def serve_payer(payer: LocalGateway, folder: Path, works: bool = True, **s
     """Run the server and the worker of a bank that screens. Yield it and a function that posts."""
     shutil.copytree(payer.folder, folder, dirs_exist_ok=True)
     connector = aiohttp.TCPConnector(ssl=pinned_tls_context(payer.certificate), limit=0)
-    headers = {"Authorization": f"Bearer {payer.network.token(payer.bank)}"}
+    headers = {"Authorization": f"Bearer {payer.hub_token}"}
     async with (
         run_gateway(folder, answer_s=round(TIMEOUT_S), **settings) as hub,
         aiohttp.ClientSession(connector=connector, headers=headers) as session,

@@ -10,11 +10,13 @@ from pathlib import Path
 from typer.testing import CliRunner
 
 from localnet.gateway import LocalGateway
+from localnet.network import LocalNetwork
 from tallystick.cli.bootstrap.commands import network_app
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.messages import read
 from tallystick.network.iso20022.values import StatusReport
 from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.network.wire.ids import AccountId
 from tallystick.services.iso.commands import open_gateway_admin
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.instance import RunningGateway
@@ -24,6 +26,7 @@ from tallystick.services.iso.service import open_gateway
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import Key, Row, Side, State
 from tallystick.testing import RunningNetwork
+from tests.e2e.gateway.gateway_network import GatewayNetwork
 from tests.unit.network.iso20022.samples import UETR, agent_xml, sample_document
 
 
@@ -101,16 +104,18 @@ def execute_sql(folder: Path, statement: str) -> None:
 
 
 async def fetch_payee_balance(net: RunningNetwork) -> int:
-    async with net.wallet("bank-b") as bank:
+    """Return the euro cents in bank-b's settlement account."""
+    async with net.wallet(
+        "bank-b", LocalGateway(LocalNetwork(net.folder), "bank-b").account
+    ) as bank:
         return (await bank.balance(confirmed=True)).minor.get("EUR", 0)
 
 
-async def pay_directly(net: RunningNetwork, uetr: str, to: str = "bank-b") -> None:
+async def pay_directly(net: GatewayNetwork, uetr: str, to: AccountId | None = None) -> None:
     """Make the payment directly, so that nothing shows for which message it was made."""
-    async with net.wallet("bank-a") as bank:
-        assert await bank.pay(
-            net.account(to), "1.00", "EUR", id=derive_payment_id("pacs.008", uetr)
-        )
+    async with net.gateway_wallet("bank-a") as bank:
+        id_ = derive_payment_id("pacs.008", uetr)
+        assert await bank.pay(to or net.settlement("bank-b"), "1.00", "EUR", id=id_)
 
 
 def write_token_file(net: RunningNetwork, folder: Path, *options: str) -> Path:

@@ -4,8 +4,6 @@ Whatever races or crashes, it gets one final status, and money moves only if tha
 """
 
 import asyncio
-import re
-import shutil
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -17,8 +15,8 @@ from pathlib import Path
 import pytest
 from sqlalchemy import select
 
-from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
+from localnet.settlement_account import send_jointly
 from localnet.waiting import TIMEOUT_S
 from tallystick import LocalSigner
 from tallystick.common.clock import unix_ms
@@ -45,9 +43,7 @@ from tallystick.services.iso.screening.screener import MessageScreening
 from tallystick.services.iso.status.lookups import Unavailable
 from tallystick.services.iso.store.stored_messages import split_subject_ids
 from tallystick.services.personal_data.record_kinds import DataSubject
-from tallystick.testing import RunningNetwork
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core import approvals
 from tallystick.wallet.history.approval_messages import summarize_message
 from tests.books.postgres import server
 from tests.e2e.gateway.gateway_crashes import (
@@ -56,6 +52,7 @@ from tests.e2e.gateway.gateway_crashes import (
     back_up_store,
     restore_store,
 )
+from tests.e2e.gateway.gateway_network import GatewayNetwork, run_gateway_network
 from tests.e2e.gateway.stepped_gateway import (
     GatewayDriver,
     build_customer_file,
@@ -63,50 +60,42 @@ from tests.e2e.gateway.stepped_gateway import (
     fetch_payee_balance,
     run_gateway,
 )
-from tests.networks import run_network
+from tests.unit.services.iso.instant_samples import build_instant
 
 __all__ = ["server"]
 
 RECALL, STATUS_REQUEST = "camt.056.001.08", "pacs.028.001.03"
-TREASURER = LocalSigner(bytes([31]) * 32)
 DAY_MS = 86_400_000
 
 
-def limit_gateway_key(network: RunningNetwork) -> None:
-    """Let bank-a's gateway key pay 2.00 EUR at a time, and 3.00 in 24 hours. It has no USD."""
-    LocalGateway(LocalNetwork(network.folder), passes=False).create_config()
-    network.fund(network.account("bank-a"), "1000.00", "EUR")
-    signers = network.signer("bank-a"), TREASURER
-    keys = tuple(signer.key for signer in signers)
-    with network.blocking_wallet("bank-a") as bank:
-        assert bank.replace_keys(keys, 2)
-        change = bank.plan_signing_limits({"EUR": ("2", "3"), "USD": ("9", "99")})
-        approval = approvals.create_approval(change, bank.wallet.digester, keys, 2)
-        for signer in signers:
-            approval = approvals.sign(approval, signer)
-        assert bank.send(approvals.build_signed_transaction(approval))
-
-
 @pytest.fixture(scope="module")
-def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    folder = tmp_path_factory.mktemp("gateway-approvals") / "network"
-    with run_network(folder, members=1) as network:
-        limit_gateway_key(network)
+def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GatewayNetwork]:
+    """Bank-a's gateway may pay 2.00 EUR at a time, and 3.00 in 24 hours. It has no USD."""
+    with run_gateway_network(tmp_path_factory.mktemp("gateway-approvals") / "network") as network:
+        gateway = network.gateways["bank-a"]
+        network.fund(gateway.account, "1000.00", "EUR")
+        with gateway.open_wallet() as wallet:
+            limits = wallet.plan_signing_limits({"EUR": ("2", "3"), "USD": ("9", "99")})
+            send_jointly(wallet, limits, gateway.signers)
         yield network
 
 
 @pytest.fixture
-def gateway_dir(net: RunningNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def gateway_dir(net: GatewayNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(LocalSigner, "from_keystore", cache(LocalSigner.from_keystore))
-    return Path(shutil.copytree(net.folder / "hubs" / "bank-a", tmp_path / "gateway"))
+    return net.copy_gateway(tmp_path / "gateway")
 
 
 @dataclass
 class Treasurer:
     """The second person, who acts on the gateway's store as the books service does."""
 
-    net: RunningNetwork
+    net: GatewayNetwork
     hub: GatewayDriver
+
+    @property
+    def signer(self) -> LocalSigner:
+        return self.net.gateways["bank-a"].signers[1]
 
     @property
     def actions(self) -> ApprovalActions:
@@ -125,9 +114,9 @@ class Treasurer:
         return page.approvals
 
     async def approve(self, view: ApprovalView) -> ApprovalView:
-        signature = TREASURER.sign(view.stored.digest, view.stored.transaction)
+        signature = self.signer.sign(view.stored.digest, view.stored.transaction)
         commitment = get_payment_reference(view.stored.transaction)
-        return await self.actions.approve(view.id, TREASURER.key, signature, commitment)
+        return await self.actions.approve(view.id, self.signer.key, signature, commitment)
 
     async def state(self, view: ApprovalView) -> str:
         return (await self.actions.get(view.id)).state
@@ -135,10 +124,6 @@ class Treasurer:
     async def read_events(self) -> tuple[str, ...]:
         query = select(APPROVAL_EVENTS.c.type).order_by(APPROVAL_EVENTS.c.number)
         return await self.hub.database.read(lambda connection: tuple(connection.scalars(query)))
-
-
-def run_waiting_gateway(gateway_dir: Path):
-    return run_gateway(gateway_dir, request_approval=True)
 
 
 async def send_large(treasurer: Treasurer, uetr: str) -> ApprovalView:
@@ -163,7 +148,7 @@ async def test_large_payment_is_screened_and_paid_after_its_approval(net, gatewa
 
     monkeypatch.setattr(MessageScreening, "add_outgoing_requests", record_screening)
     uetr, balance = str(uuid.uuid4()), await fetch_payee_balance(net)
-    async with run_waiting_gateway(gateway_dir) as hub:
+    async with run_gateway(gateway_dir) as hub:
         treasurer = Treasurer(net, hub)
         view = await send_large(treasurer, uetr)
         facts = dict(summarize_message(view.stored.message.document).facts)
@@ -171,13 +156,13 @@ async def test_large_payment_is_screened_and_paid_after_its_approval(net, gatewa
         assert view.stored.transaction.valid_until_ms > unix_ms() + DAY_MS // 2
         assert await hub.answers(build_message(uetr, STATUS_REQUEST)) == ["PDNG"]
         assert "awaits approval" in hub.responses[0]
-        signature = TREASURER.sign(view.stored.digest, view.stored.transaction)
+        signature = treasurer.signer.sign(view.stored.digest, view.stored.transaction)
         with pytest.raises(Refused, match="which your client did not show"):
-            await treasurer.actions.approve(view.id, TREASURER.key, signature)
+            await treasurer.actions.approve(view.id, treasurer.signer.key, signature)
         approved = serialize_approval(await treasurer.approve(view))
         assert (approved.state, approved.transaction) == ("approved", view.stored.raw.hex())
         assert (screened, await fetch_payee_balance(net)) == ([], balance)
-    async with run_gateway(gateway_dir, give_up_s=1) as hub:  # even with the setting off again
+    async with run_gateway(gateway_dir, give_up_s=1) as hub:
         treasurer = Treasurer(net, hub)
         assert await hub.process_messages() == ["ACSC"]
         assert screened == [derive_payment_id("pacs.008", uetr)]
@@ -187,7 +172,7 @@ async def test_large_payment_is_screened_and_paid_after_its_approval(net, gatewa
 
 
 async def test_payment_above_the_daily_limit_waits_although_the_limit_was_cached(net, gateway_dir):
-    async with run_waiting_gateway(gateway_dir) as hub:
+    async with run_gateway(gateway_dir) as hub:
         first, second = (build_message(str(uuid.uuid4()), amount="2.00") for _ in range(2))
         assert await hub.answers(first) == ["ACSC"]
         assert await hub.answers(second) == ["PDNG"]
@@ -198,7 +183,7 @@ async def test_payment_above_the_daily_limit_waits_although_the_limit_was_cached
 
 
 async def test_orders_of_one_file_are_approved_together(net, gateway_dir):
-    async with run_waiting_gateway(gateway_dir) as hub:
+    async with run_gateway(gateway_dir) as hub:
         treasurer = Treasurer(net, hub)
         await hub.take(build_customer_file(uuid.uuid4().hex, "3.00", "1.00", "4.00"))
         assert await hub.process_messages() == ["ACSC", "PDNG", "PDNG"]
@@ -206,8 +191,10 @@ async def test_orders_of_one_file_are_approved_together(net, gateway_dir):
         (batch,) = {view.stored.batch for view in views}
         assert all(summarize_message(view.stored.message.document).creditor for view in views)
         digests = [view.stored.digest for view in views]
-        signatures = {digest: TREASURER.sign(digest, None) for digest in digests}
-        await batches.approve_batch(treasurer.actions, batch.hex(), TREASURER.key, signatures)
+        signatures = {digest: treasurer.signer.sign(digest, None) for digest in digests}
+        await batches.approve_batch(
+            treasurer.actions, batch.hex(), treasurer.signer.key, signatures
+        )
         assert await hub.process_messages() == ["ACSC", "ACSC"]
 
 
@@ -245,7 +232,7 @@ async def test_ending_is_reported_only_after_its_marker(
         return {marker.id: Unavailable("no node responds") for marker in markers}
 
     uetr = str(uuid.uuid4())
-    async with run_waiting_gateway(gateway_dir) as hub:
+    async with run_gateway(gateway_dir) as hub:
         treasurer = Treasurer(net, hub)
         view = await send_large(treasurer, uetr)
         with monkeypatch.context() as patch:
@@ -272,13 +259,13 @@ def check_single_outcome(statuses: list[str], paid_minor: int) -> str:
 async def test_ending_races_with_the_last_signature(net, gateway_dir, monkeypatch, end, winner):
     """The signature lands in a store that is then lost, while its payment is still in flight."""
     uetr, balance = str(uuid.uuid4()), await fetch_payee_balance(net)
-    async with run_waiting_gateway(gateway_dir) as hub:
+    async with run_gateway(gateway_dir) as hub:
         treasurer = Treasurer(net, hub)
         view = await send_large(treasurer, uetr)
         backup = back_up_store(gateway_dir)
         in_flight = build_signed_transaction((await treasurer.approve(view)).stored)
     restore_store(backup)
-    async with run_waiting_gateway(gateway_dir) as hub, net.wallet("bank-a") as bank:
+    async with run_gateway(gateway_dir) as hub, net.gateway_wallet("bank-a") as bank:
         treasurer, submit_markers = Treasurer(net, hub), RefusalRecorder._submit_markers
 
         async def race(recorder, markers, *arguments):
@@ -355,14 +342,10 @@ async def test_two_instances_race_the_last_signature_with_a_decline_or_recall(
     net, gateway_dir, server, tmp_path
 ):
     """The drivers ignore claims, as an instance does that resumes after its claim has expired."""
-    books = gateway_dir / "books.toml"
-    settings = re.sub(r"(?m)^(database|people_keys) .*\n", "", books.read_text())
-    urls = f'database = "{server.create_database()}"\npeople_keys = "{server.create_database()}"\n'
-    books.write_text(urls + settings)
-    await LocalGateway(LocalNetwork(net.folder), passes=False).initialize_store(books)
+    await net.move_to_postgresql(gateway_dir, server)
     async with (
-        run_waiting_gateway(gateway_dir) as first,
-        run_gateway(gateway_dir, request_approval=True, folder=tmp_path / "second") as second,
+        run_gateway(gateway_dir) as first,
+        run_gateway(gateway_dir, folder=tmp_path / "second") as second,
     ):
         second.out_folder = tmp_path / "second" / "out"
         for end, step in product((recall, decline, approve), ("store_signed", "submit_many", "")):
@@ -374,7 +357,7 @@ async def test_approved_payment_is_stopped_until_the_gateway_submits_it(
     net, gateway_dir, monkeypatch, end
 ):
     uetr, balance = str(uuid.uuid4()), await fetch_payee_balance(net)
-    async with run_waiting_gateway(gateway_dir) as hub:
+    async with run_gateway(gateway_dir) as hub:
         treasurer = Treasurer(net, hub)
         view = await treasurer.approve(await send_large(treasurer, uetr))
         statuses = await end(treasurer, view, uetr, monkeypatch)
@@ -392,7 +375,7 @@ async def test_final_status_survives_any_crash_or_restore(net, gateway_dir, monk
     async def run_once(steps: int, backup_index: int) -> CrashingGatewayRun:
         restore_store(empty_backup)
         uetr, balance, statuses = str(uuid.uuid4()), await fetch_payee_balance(net), []
-        async with run_waiting_gateway(gateway_dir) as hub:
+        async with run_gateway(gateway_dir) as hub:
             treasurer = Treasurer(net, hub)
             await hub.take(build_message(uetr, amount="3.00"))
             with monkeypatch.context() as patch, suppress(Killed):
@@ -401,7 +384,7 @@ async def test_final_status_survives_any_crash_or_restore(net, gateway_dir, monk
                 statuses += await end(treasurer, *await treasurer.list(), uetr, patch)
             was_told_failure = {"declined", "expired"} & set(await treasurer.read_events())
         restore_store(run.backups[backup_index])
-        async with run_waiting_gateway(gateway_dir) as hub, net.wallet("bank-a") as bank:
+        async with run_gateway(gateway_dir) as hub, net.gateway_wallet("bank-a") as bank:
             treasurer = Treasurer(net, hub)
             statuses += await hub.process_messages()
             for view in await treasurer.list():
@@ -429,7 +412,7 @@ async def test_only_the_approved_message_is_settled_after_a_restore(net, gateway
     compute_terms, empty_backup = PaymentSigner.compute_terms, back_up_store(gateway_dir)
     monkeypatch.setattr(PaymentSigner, "compute_terms", choose_transfer)
     uetr, balance = str(uuid.uuid4()), await fetch_payee_balance(net)
-    async with run_waiting_gateway(gateway_dir) as hub:
+    async with run_gateway(gateway_dir) as hub:
         treasurer = Treasurer(net, hub)
         view = await treasurer.approve(await send_large(treasurer, uetr))
         assert isinstance(view.stored.transaction, Transfer)
@@ -437,8 +420,8 @@ async def test_only_the_approved_message_is_settled_after_a_restore(net, gateway
     restore_store(empty_backup)
     paid = build_message(uetr, amount="3.00")
     other = paid.replace("Boulangerie", "Boucherie").replace("M-1", "M-9")
-    async with run_waiting_gateway(gateway_dir) as hub:
-        assert await hub.answers(other) == ["RJCT AM05"]
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(other) == ["AM05"]
         assert await hub.answers(paid) == ["ACSC"]
     assert await fetch_payee_balance(net) == balance + 300
 
@@ -449,7 +432,7 @@ async def send_unfunded(hub: GatewayDriver, uetr: str, amount: str) -> None:
 
 async def test_one_key_cancels_a_queued_payment_that_two_have_signed(net, gateway_dir):
     uetr = str(uuid.uuid4())
-    async with run_waiting_gateway(gateway_dir) as hub:
+    async with run_gateway(gateway_dir) as hub:
         treasurer = Treasurer(net, hub)
         await send_unfunded(hub, uetr, "700")
         await treasurer.approve(*await treasurer.list())
@@ -461,7 +444,7 @@ async def test_one_key_cancels_a_queued_payment_that_two_have_signed(net, gatewa
 
 async def test_recall_leaves_a_payment_that_a_hit_has_stopped(net, gateway_dir):
     uetr = str(uuid.uuid4())
-    async with run_waiting_gateway(gateway_dir) as hub, net.wallet("bank-a") as bank:
+    async with run_gateway(gateway_dir) as hub, net.gateway_wallet("bank-a") as bank:
         await send_unfunded(hub, uetr, "7")
         id_ = derive_payment_id("pacs.008", uetr)
         digest = (await bank.fetch_outcome(bank.account, id_)).reference.digest
@@ -484,27 +467,8 @@ async def test_recall_leaves_a_payment_that_a_hit_has_stopped(net, gateway_dir):
         assert await hub.process_messages() == ["CNCL", "RJCT DS02"]
 
 
-@pytest.fixture
-def level_7_net(tmp_path: Path) -> Iterator[RunningNetwork]:
-    with run_network(tmp_path / "network", members=1, level=7) as network:
-        limit_gateway_key(network)
-        yield network
-
-
-async def test_cancellation_awaits_a_second_person_at_level_7(level_7_net):
-    net, uetr = level_7_net, str(uuid.uuid4())
-    async with run_gateway(net.folder / "hubs" / "bank-a") as hub, net.wallet("bank-a") as bank:
-        treasurer = Treasurer(net, hub)
-        await send_unfunded(hub, uetr, "7")
-        assert await hub.answers(build_message(uetr, RECALL)) == ["PDCR"]
-        assert await hub.process_messages() == []
-        approved = await treasurer.approve(*await treasurer.list())
-        assert await bank.send(build_signed_transaction(approved.stored))
-        assert await hub.process_messages() == ["CNCL", "RJCT DS02"]
-
-
 async def test_erasing_a_party_deletes_the_approval_with_its_message(net, gateway_dir):
-    async with run_waiting_gateway(gateway_dir) as hub:
+    async with run_gateway(gateway_dir) as hub:
         treasurer = Treasurer(net, hub)
         view = await send_large(treasurer, str(uuid.uuid4()))
         row = await hub.database.read(
@@ -522,6 +486,13 @@ async def test_erasing_a_party_deletes_the_approval_with_its_message(net, gatewa
 
 async def test_payment_above_the_networks_limit_is_rejected_without_an_approval(net, gateway_dir):
     message = build_message(str(uuid.uuid4()), amount="900000000000.00")
-    async with run_waiting_gateway(gateway_dir) as hub:
+    async with run_gateway(gateway_dir) as hub:
         assert await hub.answers(message) == ["RJCT AM02"]
+        assert await Treasurer(net, hub).read_events() == ()
+
+
+async def test_instant_payment_above_the_signing_limit_never_awaits_approval(net, gateway_dir):
+    async with run_gateway(gateway_dir, instant=True) as hub:
+        message = build_instant(str(uuid.uuid4()), unix_ms(), "2.01")
+        assert await hub.answers(message) == ["RJCT AM14"]
         assert await Treasurer(net, hub).read_events() == ()

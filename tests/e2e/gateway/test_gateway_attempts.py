@@ -75,7 +75,7 @@ async def test_retry_with_later_value_date_settles_once_after_any_restore(
         assert await hub.answers(second) == ["ACSC"]
         await hub.take(second.replace("M-1", "M-2"))
         assert await hub.process_messages() == []  # it is a duplicate, not a new message
-        assert await hub.answers(payment_on(uetr, 1, name)) == ["RJCT AM05"]
+        assert await hub.answers(payment_on(uetr, 1, name)) == ["AM05"]
     for restored in (between_attempts, new_gateway_dir()):
         async with run_gateway(restored, allow_past_dates=True) as hub:
             assert await hub.answers(about(uetr, STATUS, name)) == ["ACSC"]
@@ -92,7 +92,7 @@ async def test_rejected_message_is_not_retried_after_restore(net, new_gateway_di
         assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
     async with run_gateway(new_gateway_dir(), allow_past_dates=True) as hub:
         assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
-        assert await hub.answers(payment_on(uetr, -1).replace(">1.00<", ">2.00<")) == ["RJCT AM05"]
+        assert await hub.answers(payment_on(uetr, -1).replace(">1.00<", ">2.00<")) == ["AM05"]
         assert "may have settled" not in hub.responses[0]
     assert await fetch_payee_balance(net) == before
     async with run_gateway(new_gateway_dir()) as hub:
@@ -100,20 +100,17 @@ async def test_rejected_message_is_not_retried_after_restore(net, new_gateway_di
     assert await fetch_payee_balance(net) == before + 2_00
 
 
-async def test_file_is_rejected_if_retry_is_dated_too_far_ahead(net, new_gateway_dir, uetr):
-    async def file_rejection(hub, text: str) -> str | None:
-        rejection = (await hub.gateway.inbox._intake.ingest_file([text.encode()])).rejection
-        return rejection and rejection.reason
-
-    gateway_dir = new_gateway_dir()
-    async with run_gateway(gateway_dir) as hub:
-        assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
-    for folder in (new_gateway_dir(), gateway_dir):
-        async with run_gateway(folder) as hub:
-            assert await file_rejection(hub, payment_on(uetr, 365)) == "DT04"
-    async with run_gateway(gateway_dir) as hub:
-        assert await hub.answers(payment_on(uetr, 0)) == ["ACSC"]
-        assert await hub.answers(payment_on(uetr, 365)) == ["RJCT AM05"]
+async def test_retry_that_is_dated_too_far_ahead_is_rejected(net, new_gateway_dir, uetr):
+    paid, before = str(uuid.uuid4()), await fetch_payee_balance(net)
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(payment_on(uetr, -1), payment_on(paid, -1)) == ["RJCT TM01"] * 2
+        assert await hub.answers(payment_on(uetr, 365)) == ["RJCT DT04"]
+        assert await hub.answers(payment_on(paid, 0)) == ["ACSC"]
+        assert await hub.answers(payment_on(paid, 365)) == ["AM05"]
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(payment_on(uetr, 365)) == ["RJCT DT04"]
+        assert await hub.answers(payment_on(paid, 365)) == ["AM05"]
+    assert await fetch_payee_balance(net) == before + 1_00
 
 
 async def test_attempts_that_are_resent_in_reverse_order_keep_their_statuses(
@@ -148,13 +145,13 @@ async def test_new_value_date_is_a_retry_only_after_missed_date(net, new_gateway
         assert await hub.answers(payment_on(uetr, -2).replace("BANKFRPP", "NOBKFRPP")) == [
             "RJCT RC04"
         ]
-        assert await hub.answers(payment_on(uetr, 0)) == ["RJCT AM05"]
+        assert await hub.answers(payment_on(uetr, 0)) == ["AM05"]
     paid = str(uuid.uuid4())
     async with run_gateway(new_gateway_dir(), allow_past_dates=True) as hub:
         assert await hub.answers(payment_on(paid, -1)) == ["ACSC"]
-        assert await hub.answers(payment_on(paid, 0)) == ["RJCT AM05"]
+        assert await hub.answers(payment_on(paid, 0)) == ["AM05"]
     async with run_gateway(new_gateway_dir()) as hub:
-        assert await hub.answers(payment_on(paid, 0)) == ["RJCT AM05"]
+        assert await hub.answers(payment_on(paid, 0)) == ["AM05"]
         assert await hub.answers(payment_on(paid, -1)) == ["ACSC"]
     assert await fetch_payee_balance(net) == before + 1_00
 
@@ -191,7 +188,7 @@ async def test_http_lookup_reports_the_latest_attempt(net, new_gateway_dir, uetr
     async def look_up(hub) -> str:
         port = await hub.gateway.server.start("127.0.0.1", 0)
         url = f"https://127.0.0.1:{port}/v1/iso20022/{uetr}"
-        headers = {"Authorization": f"Bearer {net.token('bank-a')}"}
+        headers = {"Authorization": f"Bearer {net.gateways['bank-a'].hub_token}"}
         try:
             async with aiohttp.request("GET", url, headers=headers, ssl=False) as response:
                 return " ".join(re.findall("<TxSts>(.*?)<", await response.text()))
@@ -245,12 +242,12 @@ async def test_number_of_payment_attempts_is_limited(net, new_gateway_dir, uetr)
     async with run_gateway(new_gateway_dir()) as hub:
         for offset in range(-ATTEMPTS_MAX, 0):
             assert await hub.answers(payment_on(uetr, offset)) == ["RJCT TM01"]
-        assert await hub.answers(payment_on(uetr, 0)) == ["RJCT AM05"]
+        assert await hub.answers(payment_on(uetr, 0)) == ["AM05"]
 
 
 async def test_retried_return_reduces_refundable_amount(net, new_gateway_dir, uetr):
-    paid_id, books = derive_payment_id(CUSTOMER, uetr, 2), net.folder / "books" / "books.toml"
-    async with net.wallet("bank-a") as bank, net.wallet("bank-b") as payer:
+    paid_id, books = derive_payment_id(CUSTOMER, uetr, 2), net.books_config
+    async with net.gateway_wallet("bank-a") as bank, net.gateway_wallet("bank-b") as payer:
         assert await payer.pay(bank.account, "1.00", "EUR", id=paid_id)
         async with run_gateway(new_gateway_dir(), books=books) as hub:
             (payment,) = await bank.history(limit=1)
@@ -260,7 +257,7 @@ async def test_retried_return_reduces_refundable_amount(net, new_gateway_dir, ue
             use = await hub.gateway.pending.books.run_query(
                 find_outcome_for_used_id, bank.account, return_id
             )
-            outcome = await bank.resolve(bank.account, return_id)
+            outcome = await bank.fetch_outcome(bank.account, return_id)
             assert use.time_ms == outcome.receipt.block.header.time_ms
         with pytest.raises(RefundTooLarge):
             await bank.refund(payment, "1.00")
@@ -273,21 +270,21 @@ async def test_retried_return_reduces_refundable_amount(net, new_gateway_dir, ue
 async def test_second_return_is_never_paid_and_explains_how_to_send_the_rest(
     net, new_gateway_dir, uetr
 ):
-    paid_id, books = derive_payment_id(CUSTOMER, uetr), net.folder / "books" / "books.toml"
-    async with net.wallet("bank-b") as payer:
-        payment = await payer.pay(net.account("bank-a"), "3.00", "EUR", id=paid_id)
+    paid_id, books = derive_payment_id(CUSTOMER, uetr), net.books_config
+    async with net.gateway_wallet("bank-b") as payer:
+        payment = await payer.pay(net.settlement("bank-a"), "3.00", "EUR", id=paid_id)
     before, first = await fetch_payee_balance(net), payment_on(uetr, 0, RETURN)
     async with run_gateway(new_gateway_dir(), books=books) as hub:
         assert await hub.answers(first) == ["ACSC"]
         for amount in "2.00", "3.00":  # the second after the loss of the first return's message
             statuses = await hub.answers(first.replace(">1.00<", f">{amount}<"))
-            assert "RJCT AM05" in statuses
+            assert "AM05" in statuses
             assert "Wallet.refund" in hub.responses[0]
             await hub.database.write(
                 message_store.delete_messages, [derive_payment_id(RETURN, uetr)]
             )
     assert await fetch_payee_balance(net) == before + 1_00
-    async with net.wallet("bank-a") as bank:
+    async with net.gateway_wallet("bank-a") as bank:
         with pytest.raises(RefundTooLarge):
             await bank.refund(payment, "2.01")
         assert (await bank.refund(payment)).amount_minor == 2_00
@@ -295,19 +292,18 @@ async def test_second_return_is_never_paid_and_explains_how_to_send_the_rest(
 
 async def test_recorded_am05_is_corrected_only_if_no_account_has_paid(net, new_gateway_dir):
     unpaid, paid = uetrs = str(uuid.uuid4()), str(uuid.uuid4())
-    account = await asyncio.to_thread(net.open_account, "bank-a", net.signer("bank-a"), 3)
-    await asyncio.to_thread(net.fund, account, "1.00", "EUR")
+    account = await net.open_gateway_account("1.00")
     async with (
-        run_gateway(new_gateway_dir(), books=net.folder / "books" / "books.toml") as hub,
-        net.wallet("bank-a", account, net.signer("bank-a")) as former,
+        run_gateway(new_gateway_dir(), books=net.books_config) as hub,
+        net.wallet("bank-a", account, net.gateway_key("bank-a")) as former,
     ):
         inquiries = hub.gateway.worker._parts.inquiries
         ids = [derive_payment_id(CUSTOMER, uetr) for uetr in uetrs]
-        assert await former.pay(net.account("bank-a"), "1.00", "EUR", id=ids[1])
+        assert await former.pay(net.settlement("bank-a"), "1.00", "EUR", id=ids[1])
         duplicates = dict.fromkeys(ids, Verdict("RJCT", "AM05"))
         await inquiries.ledger.refusals.record(duplicates, former.now_ms())
         await wait_until_async(lambda: wait_for_ledger_height(inquiries.reporter.books, former))
-        assert await hub.answers(*(payment_on(uetr, 0) for uetr in uetrs)) == ["RJCT AM05"] * 2
+        assert await hub.answers(*(payment_on(uetr, 0) for uetr in uetrs)) == ["AM05"] * 2
         assert b">NARR<" in await inquiries.build_status_report(unpaid, None)
         assert b">AM05<" in await inquiries.build_status_report(paid, None)
 
@@ -315,7 +311,7 @@ async def test_recorded_am05_is_corrected_only_if_no_account_has_paid(net, new_g
 async def test_stored_rejection_is_confirmed_without_a_receipt(
     net, new_gateway_dir, uetr, monkeypatch
 ):
-    async with run_gateway(new_gateway_dir(), books=net.folder / "books" / "books.toml") as hub:
+    async with run_gateway(new_gateway_dir(), books=net.books_config) as hub:
         inquiries = hub.gateway.worker._parts.inquiries
         books, wallet = inquiries.reporter.books, inquiries.ledger.wallet
         assert await hub.answers(payment_on(uetr, 0)) == ["RJCT RC04"]
@@ -351,9 +347,9 @@ async def test_work_for_status_requests_does_not_grow_with_their_number(
 ):
     uetrs, counts = [str(uuid.uuid4()) for _ in range(5)], []
     async with net.wallet("bank-a") as bank:
-        payee = {"name": "bank-b", "account": net.account("bank-b").hex(), "bic": "BANKFRPP"}
+        payee = {"name": "bank-b", "account": net.settlement("bank-b").hex(), "bic": "BANKFRPP"}
         await bank.books.payees.add([payee])
-    async with run_gateway(new_gateway_dir(), books=net.folder / "books" / "books.toml") as hub:
+    async with run_gateway(new_gateway_dir(), books=net.books_config) as hub:
         assert await hub.answers(*(payment_on(uetr, 0) for uetr in uetrs)) == ["ACSC"] * 5
         used_ids = hub.gateway.monitor.wallet.used_ids
         calls = {"read": hub.database, "query_validators": used_ids, "outcome_ever": used_ids}
@@ -383,10 +379,8 @@ async def test_pending_payment_gets_one_warning_at_its_requested_deadline(
         assert await hub.answers(about(uetr, RECALL)) == ["CNCL", "RJCT DS02"]
 
 
-async def test_settlement_account_can_queue_at_level_7_without_reading_its_role(
-    net, new_gateway_dir
-):
-    account = await asyncio.to_thread(net.open_account, "bank-a", net.signer("bank-a"), 3)
+async def test_settlement_account_can_queue_without_reading_its_role(net, new_gateway_dir):
+    account = await net.open_gateway_account()
     gateway_dir, other = new_gateway_dir(), new_gateway_dir()
     token = await asyncio.to_thread(write_token_file, net, other, "--scope=submit")
     async with (
@@ -398,12 +392,13 @@ async def test_settlement_account_can_queue_at_level_7_without_reading_its_role(
         assert await bank.assign_bank_role("settlement-account", account)
         for hub in (stale, narrow):
             assert await hub.answers(payment_on(str(uuid.uuid4()), 0)) == ["PDNG"]
+        assert await bank.assign_bank_role("settlement-account", net.settlement("bank-a"))
 
 
 async def test_payment_outside_business_day_misses_value_date(net, new_gateway_dir, uetr):
-    async with net.wallet("bank-a") as bank:
+    async with net.gateway_wallet("bank-a") as bank:
         outcome = await bank.pay(
-            net.account("bank-b"), "1.00", "USD", id=derive_payment_id(BANK, uetr)
+            net.settlement("bank-b"), "1.00", "USD", id=derive_payment_id(BANK, uetr)
         )
         assert outcome.reason.code == "NOT_PERMITTED"
     async with run_gateway(new_gateway_dir()) as hub:
@@ -464,10 +459,10 @@ async def test_reused_transaction_id_is_rejected_after_any_restore(
         assert len(await hub.database.read(GatewayMessages().search, vault, bank, txid)) == 1
     for folder in (gateway_dir, new_gateway_dir()):
         async with run_gateway(folder) as hub:
-            assert await hub.answers(other_creditor, with_uetr) == ["RJCT AM05"] * 2
+            assert await hub.answers(other_creditor, with_uetr) == ["AM05"] * 2
             assert await hub.answers(sepa_about(STATUS, txid)) == ["ACSC"]
             assert await hub.answers(about(uetr, RECALL)) == ["RJCR NARR"]
-    for offset, status in ((1, "RJCT AM05"), (0, "ACSC")):
+    for offset, status in ((1, "AM05"), (0, "ACSC")):
         async with run_gateway(new_gateway_dir()) as hub:
             assert await hub.answers(sepa_payment(txid, offset=offset)) == [status]
     assert await fetch_payee_balance(net) == before + 1_00
@@ -479,7 +474,7 @@ async def test_payments_with_their_own_uetrs_may_share_a_transaction_id(net, new
         rejected = sepa_payment(txid, str(uuid.uuid4()), -1)
         assert await hub.answers(rejected) == ["RJCT TM01"]
         assert await hub.answers(sepa_payment(txid, str(uuid.uuid4()))) == ["ACSC"]
-        assert await hub.answers(sepa_payment(txid, None, -1)) == ["RJCT AM05"]
+        assert await hub.answers(sepa_payment(txid, None, -1)) == ["AM05"]
         assert await hub.answers(sepa_about(RECALL, txid)) == ["RJCR NARR"]
     assert await fetch_payee_balance(net) == before + 1_00
 
@@ -536,7 +531,7 @@ async def test_recalled_payment_is_not_paid_when_resent_with_uetr(net, new_gatew
         statuses = await hub.answers(sepa_payment(txid), sepa_about(RECALL, txid))
         assert statuses == ["CNCL", "RJCT DS02"]
     async with run_gateway(new_gateway_dir()) as hub:
-        assert await hub.answers(sepa_payment(txid, uetr)) == ["RJCT AM05"]
+        assert await hub.answers(sepa_payment(txid, uetr)) == ["AM05"]
     assert await fetch_payee_balance(net) == before
 
 
@@ -563,15 +558,15 @@ async def test_later_attempt_without_uetr_settles_once(net, new_gateway_dir, txi
     async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(sepa_payment(txid), sepa_payment(txid, uetr)) == [
             "ACSC",
-            "RJCT AM05",
+            "AM05",
         ]
     assert await fetch_payee_balance(net) == before + 1_00
 
 
 async def test_return_without_uetr_is_paid_once_and_uses_up_the_refund(net, new_gateway_dir, txid):
     (original,) = read([sepa_payment(txid).encode()])
-    paid_id, books = derive_message_key(original), net.folder / "books" / "books.toml"
-    async with net.wallet("bank-a") as bank, net.wallet("bank-b") as payer:
+    paid_id, books = derive_message_key(original), net.books_config
+    async with net.gateway_wallet("bank-a") as bank, net.gateway_wallet("bank-b") as payer:
         assert await payer.pay(bank.account, "1.00", "EUR", id=paid_id)
         before = await fetch_payee_balance(net)
         async with run_gateway(new_gateway_dir(), books=books) as hub:

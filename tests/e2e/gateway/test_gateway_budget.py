@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from benches.iso import build_transfer_xml
+from benches.payment_hubs import build_transfer_xml
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022 import messages
 from tallystick.network.proofs.uetr_ids import derive_payment_id
@@ -219,7 +219,7 @@ async def test_retry_stores_no_record_again_while_the_other_bank_is_down(payer, 
 
 
 async def test_payment_whose_party_is_erased_on_the_way_is_not_paid_unscreened(payer, tmp_path):
-    async with serve_payer(payer, tmp_path, works=False, hand_over=False) as (hub, _):
+    async with serve_payer(payer, tmp_path, works=False) as (hub, _):
         running, keys = hub.gateway.worker, hub.gateway.worker._parts.vault
         result = await hub.gateway.inbox._intake.ingest_request(build_payments(1)[0].encode())
         ((row, _),) = result.messages
@@ -255,7 +255,7 @@ async def read_requested_names(hub, build_key, uetr: str) -> set[str]:
 
 async def test_rejected_payment_is_screened_before_its_rejection_is_reported(payer, tmp_path):
     uetr = str(uuid.uuid4())
-    async with serve_payer(payer, tmp_path, works=False, hold_back_hits=True) as (hub, _):
+    async with serve_payer(payer, tmp_path, works=False) as (hub, _):
         assert await hub.answers(build_message(uetr).replace("BANKFRPP", "NONEFRPP")) == ["PDNG"]
         assert "Boulangerie Petit" in await read_requested_names(hub, attempt_request_key, uetr)
         execute_sql(tmp_path, "UPDATE screening_requests SET is_screened = 1")

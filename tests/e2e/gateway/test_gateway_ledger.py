@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import re
 import shutil
 import uuid
 from collections.abc import Iterator
@@ -14,7 +13,6 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from structlog.testing import capture_logs
 
-from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
 from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.common.errors import OperationalError
@@ -40,7 +38,6 @@ from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.returns import ReturnReserver
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.store import message_store
-from tallystick.testing import RunningNetwork
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Denied, RefundTooLarge, Unreachable
 from tallystick.wallet.history.client import BooksClient
@@ -52,14 +49,13 @@ from tallystick.wallet.reads import bank_accounts
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedIds, Word
 from tests.books.postgres import server
 from tests.e2e.credentials import issue_bound_token
+from tests.e2e.gateway.gateway_network import GatewayNetwork, run_gateway_network
 from tests.e2e.gateway.stepped_gateway import (
     build_evidence,
     build_message,
     fetch_payee_balance,
     run_gateway,
-    write_token_file,
 )
-from tests.networks import run_network
 
 __all__ = ["server"]
 
@@ -69,37 +65,37 @@ RETURN, RECALL = "pacs.004.001.09", "camt.056.001.08"
 
 
 @pytest.fixture(scope="module")
-def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GatewayNetwork]:
     """A network where a bank's payment above 100.00 EUR requires review."""
     folder = tmp_path_factory.mktemp("gateway") / "network"
-    with run_network(folder, members=1, parameters=Parameters(window_ms=1_000)) as network:
+    banks = "bank-a", "bank-b", "bank-c"
+    with run_gateway_network(folder, banks, parameters=Parameters(window_ms=1_000)) as network:
         network.start_books()
         with network.blocking_wallet("central-bank") as governor:
-            limit = {"asset": "EUR", **LIMITS, "people_decide": "500.00"}
-            assert governor.change({"limit": [limit]})
-        for bank in ("bank-a", "bank-b", "bank-c"):
-            network.fund(network.account(bank), "10000.00", "EUR")
-            LocalGateway(LocalNetwork(network.folder), bank, passes=False).create_config()
+            limit = {"asset": "EUR", **LIMITS, "review_limit": "500.00"}
+            assert governor.apply_change({"limit": [limit]})
+        for bank in banks:
+            network.fund(network.settlement(bank), "10000.00", "EUR")
         yield network
 
 
 @pytest.fixture(scope="module")
-def reviewer(net: RunningNetwork) -> bytes:
+def reviewer(net: GatewayNetwork) -> bytes:
     account = net.open_account("bank-a", REVIEWER)
     with net.blocking_wallet("bank-a") as bank:
-        assert bank.appoint([account])
+        assert bank.set_reviewers([account])
     return account
 
 
 @pytest.fixture
-def gateway_dir(net: RunningNetwork, tmp_path: Path) -> Path:
-    return Path(shutil.copytree(net.folder / "hubs" / "bank-a", tmp_path / "gateway"))
+def gateway_dir(net: GatewayNetwork, tmp_path: Path) -> Path:
+    return net.copy_gateway(tmp_path / "gateway")
 
 
 @pytest.fixture
-def books(net: RunningNetwork) -> Path:
+def books(net: GatewayNetwork) -> Path:
     """The configuration file of a books service that is following the ledger."""
-    return net.folder / "books" / "books.toml"
+    return net.books_config
 
 
 @pytest.fixture
@@ -113,16 +109,16 @@ def _wait_for_slow_books(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(scope="module")
-def shop_credentials(net: RunningNetwork) -> tuple[LocalSigner, bytes, str]:
+def shop_credentials(net: GatewayNetwork) -> tuple[LocalSigner, bytes, str]:
     """The key, account and account-bound token of a customer of bank-a."""
     account = net.open_account("bank-a", key := LocalSigner.generate(), 2)
     return key, account, issue_bound_token(net, account, "submit")
 
 
 async def receive_payment(
-    net: RunningNetwork, bank: Wallet, uetr: str, kind: str = "pacs.008"
+    net: GatewayNetwork, bank: Wallet, uetr: str, kind: str = "pacs.008"
 ) -> Entry:
-    async with net.wallet("bank-b") as payer:
+    async with net.gateway_wallet("bank-b") as payer:
         assert await payer.pay(bank.account, "50.00", "EUR", id=derive_payment_id(kind, uetr))
     return (await bank.history(limit=1))[0]
 
@@ -142,17 +138,17 @@ async def test_held_payment_is_reported_pending_until_final_outcome(
 ):
     backup = Path(shutil.copytree(gateway_dir, tmp_path / "backup"))
     order, before = build_message(uetr, amount="200.00"), await fetch_payee_balance(net)
-    settings = {"may_wait": True, "hold_for_s": 6 if end == "expired" else 0}
+    settings = {"hold_for_s": 6 if end == "expired" else 0}
     async with (
         run_gateway(gateway_dir, **settings) as gateway,
-        net.wallet("bank-a") as bank,
+        net.gateway_wallet("bank-a") as bank,
         net.wallet("bank-a", reviewer, REVIEWER) as reviewer_wallet,
     ):
         assert await gateway.answers(order) == ["PDNG"]
         assert "held for manual review" in gateway.responses[0]
-        held = await bank.resolve(bank.account, derive_payment_id("pacs.008", uetr))
+        held = await bank.fetch_outcome(bank.account, derive_payment_id("pacs.008", uetr))
         actions = {
-            "released": reviewer_wallet.let_go,
+            "released": reviewer_wallet.release,
             "denied": reviewer_wallet.deny,
             "cancelled": bank.cancel,
         }
@@ -160,7 +156,7 @@ async def test_held_payment_is_reported_pending_until_final_outcome(
             await gateway.take(build_message(uetr, RECALL))
         else:
             assert end == "expired" or await actions[end](held)
-            await bank.end_of(held, timeout_s=TIMEOUT_S)
+            await bank.wait_for_outcome(held, timeout_s=TIMEOUT_S)
         assert await gateway.process_messages() == answers
     async with run_gateway(backup, **settings) as restored:
         assert await restored.answers(order) == answers[-1:]
@@ -175,30 +171,36 @@ async def test_held_payment_carries_message_root_and_announced_deadline(net, gat
             announced.extend(payments)
             return [build_evidence(bank, payments[0], root)]
 
-    async with run_gateway(gateway_dir, may_wait=True) as gateway, net.wallet("bank-a") as bank:
+    async with run_gateway(gateway_dir) as gateway, net.gateway_wallet("bank-a") as bank:
         gateway.gateway.worker._parts.processor._sender = FakeInterbankSender()
         assert await gateway.answers(build_message(uetr, amount="200.00")) == ["PDNG"]
-        held = await bank.resolve(bank.account, derive_payment_id("pacs.008", uetr))
+        held = await bank.fetch_outcome(bank.account, derive_payment_id("pacs.008", uetr))
     signed = decode(held.receipt.transaction)
     assert (get_payment_reference(signed), signed.settle_by_ms) == (root, announced[0].until_ms)
 
 
-async def test_payment_above_limit_is_rejected_unless_holds_are_allowed(gateway_dir, uetr):
+async def test_payment_above_the_review_limit_is_rejected(gateway_dir, uetr):
     async with run_gateway(gateway_dir) as gateway:
-        assert await gateway.answers(build_message(uetr, amount="200.00")) == ["RJCT AM02"]
+        assert await gateway.answers(build_message(uetr, amount="500.01")) == ["RJCT AM02"]
 
 
 @pytest.mark.parametrize(("amount", "answer"), [("30.01", "RJCT AM09"), ("30.00", "ACSC")])
 async def test_earlier_refunds_reduce_returnable_amount(
     net, gateway_dir, books, uetr, amount, answer
 ):
-    async with run_gateway(gateway_dir, books=books) as gateway, net.wallet("bank-a") as bank:
+    async with (
+        run_gateway(gateway_dir, books=books) as gateway,
+        net.gateway_wallet("bank-a") as bank,
+    ):
         assert await bank.refund(await receive_payment(net, bank, uetr), "20.00")
         assert await gateway.answers(build_message(uetr, RETURN, amount)) == [answer]
 
 
 async def test_earlier_return_reduces_refundable_amount(net, gateway_dir, books, uetr):
-    async with run_gateway(gateway_dir, books=books) as gateway, net.wallet("bank-a") as bank:
+    async with (
+        run_gateway(gateway_dir, books=books) as gateway,
+        net.gateway_wallet("bank-a") as bank,
+    ):
         payment = await receive_payment(net, bank, uetr)
         assert await gateway.answers(build_message(uetr, RETURN, "20.00")) == ["ACSC"]
         with pytest.raises(RefundTooLarge):
@@ -216,7 +218,10 @@ async def test_refund_cannot_overtake_reserved_return(net, gateway_dir, books, u
         with pytest.raises(RefundTooLarge):
             await bank.refund(payment)
 
-    async with run_gateway(gateway_dir, books=books) as gateway, net.wallet("bank-a") as bank:
+    async with (
+        run_gateway(gateway_dir, books=books) as gateway,
+        net.gateway_wallet("bank-a") as bank,
+    ):
         payment = await receive_payment(net, bank, uetr)
         monkeypatch.setattr(ReturnReserver, "reserve", reserve_then_refund)
         assert await gateway.answers(build_message(uetr, RETURN, "50.00")) == ["ACSC"]
@@ -229,7 +234,10 @@ async def test_return_cannot_overtake_refund(net, gateway_dir, books, uetr, monk
         assert await bank.refund(payment)
         return await mark(*arguments)
 
-    async with run_gateway(gateway_dir, books=books) as gateway, net.wallet("bank-a") as bank:
+    async with (
+        run_gateway(gateway_dir, books=books) as gateway,
+        net.gateway_wallet("bank-a") as bank,
+    ):
         payment = await receive_payment(net, bank, uetr)
         monkeypatch.setattr(ReturnReserver, "_submit_reservation", refund_then_mark)
         assert await gateway.answers(build_message(uetr, RETURN, "50.00")) == ["PDNG"]
@@ -241,7 +249,7 @@ async def test_customer_payment_is_not_both_refunded_and_returned(net, gateway_d
     account = await asyncio.to_thread(net.open_account, "bank-a", key, 2)
     token = await asyncio.to_thread(issue_bound_token, net, account, "submit")
     async with (
-        run_gateway(gateway_dir, books=books) as gateway,
+        run_gateway(gateway_dir, books=books, fund_customer_returns=True) as gateway,
         net.wallet("bank-a", account, key) as customer,
         Wallet.connect(net.file, key, account, token) as shop,
     ):
@@ -266,7 +274,7 @@ async def test_return_waits_for_a_customers_refund_in_flight(
 
     monkeypatch.setattr(refunds, "_send_refund", return_then_send)
     async with (
-        run_gateway(gateway_dir, books=books) as gateway,
+        run_gateway(gateway_dir, books=books, fund_customer_returns=True) as gateway,
         Wallet.connect(net.file, *shop_credentials) as shop,
     ):
         payment = await receive_payment(net, shop, uetr)
@@ -300,7 +308,7 @@ async def test_customers_refund_yields_to_a_claimed_return(
             BooksClient, "fetch_returned_amount", AsyncMock(side_effect=Unreachable("It is down."))
         )
     async with (
-        run_gateway(gateway_dir, books=books) as gateway,
+        run_gateway(gateway_dir, books=books, fund_customer_returns=True) as gateway,
         Wallet.connect(net.file, key, account, token) as shop,
     ):
         with pytest.raises(RefundTooLarge):
@@ -313,7 +321,7 @@ async def test_abandoned_refund_claim_binds_only_until_its_deadline(
     net, gateway_dir, books, shop_credentials, uetr, monkeypatch, is_expired
 ):
     async with (
-        run_gateway(gateway_dir, books=books) as gateway,
+        run_gateway(gateway_dir, books=books, fund_customer_returns=True) as gateway,
         Wallet.connect(net.file, *shop_credentials) as shop,
     ):
         payment = await receive_payment(net, shop, uetr)
@@ -335,7 +343,7 @@ async def test_abandoned_refund_claim_binds_only_until_its_deadline(
         assert decode(refund.receipt.transaction).valid_until_ms == abandoned.valid_until_ms
 
 
-@pytest.mark.parametrize(("end", "returned_minor"), [("let_go", 150_00), ("deny", 0)])
+@pytest.mark.parametrize(("end", "returned_minor"), [("release", 150_00), ("deny", 0)])
 async def test_refund_with_account_bound_token_accounts_for_held_partial_return(
     net, reviewer, gateway_dir, books, uetr, end, returned_minor
 ):
@@ -344,21 +352,22 @@ async def test_refund_with_account_bound_token_accounts_for_held_partial_return(
     token = await asyncio.to_thread(issue_bound_token, net, account, "submit")
     payer_reviewer = await asyncio.to_thread(net.open_account, "bank-b", key)
     async with (
-        run_gateway(gateway_dir, books=books, may_wait=True) as gateway,
-        net.wallet("bank-a") as bank,
+        run_gateway(gateway_dir, books=books, fund_customer_returns=True) as gateway,
+        net.gateway_wallet("bank-a") as bank,
         net.wallet("bank-a", reviewer, REVIEWER) as reviewer_wallet,
-        net.wallet("bank-b") as payer,
+        net.wallet("bank-b") as payer_root,
+        net.gateway_wallet("bank-b") as payer,
         net.wallet("bank-b", payer_reviewer, key) as payer_reviewer_wallet,
         Wallet.connect(net.file, key, account, token) as shop,
     ):
-        assert await payer.appoint([payer_reviewer])
+        assert await payer_root.set_reviewers([payer_reviewer])
         id_ = derive_payment_id("pacs.008", uetr)
-        await payer.pay(account, "200.00", "EUR", id=id_, may_wait=True)
-        assert await payer_reviewer_wallet.let_go(await payer.resolve(payer.account, id_))
+        await payer.pay(account, "200.00", "EUR", id=id_, allow_hold=True)
+        assert await payer_reviewer_wallet.release(await payer.fetch_outcome(payer.account, id_))
         (payment,) = await shop.history(limit=1)
         assert await gateway.answers(build_message(uetr, RETURN, "150.00")) == ["PDNG"]
         assert await fetch_refund_totals(shop, payment, None) == (0, 150_00)
-        held = await bank.resolve(bank.account, derive_payment_id("pacs.004", uetr))
+        held = await bank.fetch_outcome(bank.account, derive_payment_id("pacs.004", uetr))
         assert await getattr(reviewer_wallet, end)(held)
         assert await gateway.process_messages() == ["ACSC" if returned_minor else "RJCT MS03"]
         assert await fetch_refund_totals(shop, payment, None) == (returned_minor, 0)
@@ -407,7 +416,10 @@ async def test_books_that_withhold_the_receipt_cannot_alter_the_payment(
 
 
 async def test_customer_cannot_ask_about_another_payees_returns(net, shop_credentials, uetr):
-    async with net.wallet("bank-a") as bank, Wallet.connect(net.file, *shop_credentials) as shop:
+    async with (
+        net.gateway_wallet("bank-a") as bank,
+        Wallet.connect(net.file, *shop_credentials) as shop,
+    ):
         query = gateway_returns._build_query(bank, await receive_payment(net, bank, uetr), 0)
         body = json.dumps({"query": RETURN_QUERY.encode(query).hex()}).encode()
         for account, status in ((bank.account, 403), (shop.account, 400)):
@@ -416,9 +428,9 @@ async def test_customer_cannot_ask_about_another_payees_returns(net, shop_creden
 
 
 async def test_resent_payment_counts_towards_its_customers_limit_again(net, gateway_dir, uetr):
-    async with net.wallet("bank-a") as bank:  # the gateway's database has lost this payment
+    async with net.gateway_wallet("bank-a") as bank:  # the gateway's database has lost this payment
         id_ = derive_payment_id("pacs.008", uetr)
-        assert await bank.pay(net.account("bank-b"), "1.00", "EUR", id=id_)
+        assert await bank.pay(net.settlement("bank-b"), "1.00", "EUR", id=id_)
     file = gateway_dir / "iso.toml"
     file.write_text(f'customer_limit = [{{asset = "EUR", per_day = "1.50"}}]\n{file.read_text()}')
     async with run_gateway(gateway_dir) as hub:
@@ -433,7 +445,7 @@ async def test_customer_cannot_stop_a_return_or_a_recall_by_using_its_id(
     key, account, _ = shop_credentials
     await asyncio.to_thread(net.fund, account, "1.01", "EUR")
     recalled = str(uuid.uuid4())
-    async with net.wallet("bank-a") as bank, net.wallet("bank-a", account, key) as customer:
+    async with net.gateway_wallet("bank-a") as bank, net.wallet("bank-a", account, key) as customer:
         await receive_payment(net, bank, uetr)
         assert await customer.pay(reviewer, "1", "EUR", id=derive_payment_id("pacs.004", uetr))
         id_ = derive_payment_id("pacs.008", recalled)
@@ -460,9 +472,9 @@ async def test_payment_from_an_unrecorded_account_is_not_repeated(
             (guessed, 1, "0.01"),
         ):
             id_ = derive_payment_id("pacs.008", uetr, attempt)
-            await former.pay(net.account("bank-b"), amount, "EUR", id=id_)
+            await former.pay(net.settlement("bank-b"), amount, "EUR", id=id_)
     if source == "books":  # their database has no payee directory
-        route = Route(net.account("bank-b"), LocalNetwork(net.folder).bank_ids["bank-b"])
+        route = Route(net.settlement("bank-b"), LocalNetwork(net.folder).bank_ids["bank-b"])
         resolve = AsyncMock(side_effect=lambda messages: [route] * len(messages))
         monkeypatch.setattr(DirectoryRouter, "resolve_routes", resolve)
     if source != "validators":
@@ -482,7 +494,7 @@ async def test_listed_former_accounts_decide_statuses(net, shop_credentials, gat
     async with net.wallet("bank-a", account, key) as former:
         for paid in (uetr, unrelated):
             id_ = derive_payment_id("pacs.008", paid)
-            assert await former.pay(net.account("bank-b"), "1.00", "EUR", id=id_)
+            assert await former.pay(net.settlement("bank-b"), "1.00", "EUR", id=id_)
         refusals = {derive_payment_id("pacs.008", recalled): RECALLED}
         await RefusalRecorder(former, DuplicateCheck(former, None), 20_000, None).record(
             refusals, former.now_ms()
@@ -503,7 +515,10 @@ async def test_listed_former_accounts_decide_statuses(net, shop_credentials, gat
 
 
 async def test_incoming_return_cannot_be_returned(net, gateway_dir, books, uetr):
-    async with run_gateway(gateway_dir, books=books) as gateway, net.wallet("bank-a") as bank:
+    async with (
+        run_gateway(gateway_dir, books=books) as gateway,
+        net.gateway_wallet("bank-a") as bank,
+    ):
         await receive_payment(net, bank, uetr, "pacs.004")
         assert await gateway.answers(build_message(uetr, RETURN, "50.00")) == ["RJCT AG09"]
 
@@ -521,7 +536,7 @@ async def test_books_service_still_reports_refusal_after_pruning(
     above_limit = str(uuid.uuid4())
     orders = (
         build_message(uetr).replace("BANKFRPP", "NEWBFRPP"),
-        build_message(above_limit, amount="200.00"),
+        build_message(above_limit, amount="500.01"),
     )
     async with run_gateway(gateway_dir) as gateway:
         assert await gateway.answers(*orders) == ["RJCT AM02", "RJCT RC04"]
@@ -536,7 +551,7 @@ async def test_fingerprint_identifies_the_message_after_pruning(
     net, gateway_dir, books, uetr, monkeypatch
 ):
     paid = build_message(uetr)
-    route = Route(net.account("bank-b"), LocalNetwork(net.folder).bank_ids["bank-b"])
+    route = Route(net.settlement("bank-b"), LocalNetwork(net.folder).bank_ids["bank-b"])
     resolve = AsyncMock(side_effect=lambda messages: [route] * len(messages))
     monkeypatch.setattr(DirectoryRouter, "resolve_routes", resolve)
     async with run_gateway(gateway_dir, books=books) as hub:
@@ -549,7 +564,7 @@ async def test_fingerprint_identifies_the_message_after_pruning(
         facts = await statuses.gather_facts(stored, await statuses.look_up(stored), {})
         assert facts[row.number].evidence.is_own_transaction
         await hub.database.write_durably(message_store.delete_messages, [id_])
-        assert await hub.answers(paid.replace("Boulangerie", "Boucherie")) == ["RJCT AM05"]
+        assert await hub.answers(paid.replace("Boulangerie", "Boucherie")) == ["AM05"]
         assert await hub.answers(paid) == ["ACSC"]
 
 
@@ -559,13 +574,15 @@ async def test_gateway_can_pay_in_asset_added_after_genesis(net, gateway_dir, ue
         assert await gateway.answers(build_message(str(uuid.uuid4())).replace("EUR", "NOK")) == [
             "RJCT AM03"
         ]
-        assert await governor.change({"asset": [asset], "limit": [{"asset": "NOK", **LIMITS}]})
-        assert await governor.issue(net.account("bank-a"), "5.00", "NOK")
+        assert await governor.apply_change(
+            {"asset": [asset], "limit": [{"asset": "NOK", **LIMITS}]}
+        )
+        assert await governor.issue(net.settlement("bank-a"), "5.00", "NOK")
         assert await gateway.answers(build_message(uetr).replace("EUR", "NOK")) == ["ACSC"]
 
 
 async def test_gateway_reports_replaced_key_and_pays_with_new_key(net, tmp_path, uetr, monkeypatch):
-    config_dir = Path(shutil.copytree(net.folder / "hubs" / "bank-c", tmp_path / "gateway"))
+    config_dir = net.copy_gateway(tmp_path / "gateway", "bank-c")
     key, keystore, password = (
         LocalSigner.generate(),
         config_dir / "key.json",
@@ -581,13 +598,13 @@ async def test_gateway_reports_replaced_key_and_pays_with_new_key(net, tmp_path,
     async def skip_submit(*_, **__):
         return
 
-    async with run_gateway(config_dir) as gateway, net.wallet("bank-c") as bank:
+    async with run_gateway(config_dir) as gateway:
         with monkeypatch.context() as patch:
             patch.setattr(PaymentSubmitter, "submit", skip_submit)
             assert await gateway.answers(build_message(uetr).replace("BANKDEFF", "BANKITMM")) == [
                 "PDNG"
             ]
-        assert await bank.replace_keys([key.key])
+        await asyncio.to_thread(net.replace_gateway_key, "bank-c", key.key)
         await gateway.gateway.monitor.check()
         assert "no longer a key" in gateway.gateway.worker.blocking_error
     async with run_gateway(config_dir, keystore=keystore, password=password) as gateway:
@@ -653,7 +670,7 @@ async def test_payments_to_several_banks_share_a_commit_and_a_block(gateway_dir,
 
 async def test_second_gateway_cannot_use_same_store(net, gateway_dir, tmp_path):
     same_store = gateway_dir / "books.toml"
-    other_bank = Path(shutil.copytree(net.folder / "hubs" / "bank-b", tmp_path / "other"))
+    other_bank = net.copy_gateway(tmp_path / "other", "bank-b")
     async with run_gateway(gateway_dir):
         with pytest.raises(OperationalError, match="another gateway is using the store"):
             async with run_gateway(gateway_dir, folder=tmp_path / "second"):
@@ -666,13 +683,8 @@ async def test_second_gateway_cannot_use_same_store(net, gateway_dir, tmp_path):
 
 
 async def test_two_instances_pay_once_and_serve_one_outbox(net, gateway_dir, server, tmp_path):
-    hub = LocalGateway(LocalNetwork(net.folder), "bank-a", passes=False)
-    books = gateway_dir / "books.toml"
-    settings = re.sub(r"(?m)^(database|people_keys) .*\n", "", books.read_text())
-    urls = f'database = "{server.create_database()}"\npeople_keys = "{server.create_database()}"\n'
-    books.write_text(urls + settings)
-    await hub.initialize_store(books)
-    token = write_token_file(net, tmp_path, "--scope", "gateway", "--scope", "outbox")
+    hub, token = net.gateways["bank-a"], gateway_dir / "hub.jwt"
+    await net.move_to_postgresql(gateway_dir, server)
     context, uetrs = pinned_tls_context(hub.certificate), [str(uuid.uuid4()) for _ in range(3)]
     balance_before = await fetch_payee_balance(net)
 
@@ -729,9 +741,7 @@ async def test_two_instances_pay_once_and_serve_one_outbox(net, gateway_dir, ser
 
 
 async def test_descriptor_can_be_trusted_before_store_exists(net, gateway_dir):
-    other = load_config(net.folder / "hubs" / "bank-b" / "iso.toml")
-    async with open_gateway_admin(other) as admin:
-        await admin.create_descriptor("https://127.0.0.1:7691", new_keys=False, add_to=None)
+    other = load_config(net.gateways["bank-b"].config)
     for file in gateway_dir.glob("*.sqlite*"):
         file.unlink()
     async with open_gateway_admin(load_config(gateway_dir / "iso.toml")) as admin:

@@ -1,11 +1,11 @@
-"""Two gateways at protocol level 6: netting, late delivery, reviews, a full queue and tokens."""
+"""Netting between two gateways, late delivery, reviews, a full queue and tokens."""
 
 import asyncio
 import re
-import shutil
 import uuid
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import ExitStack
 from datetime import UTC, date, datetime, timedelta
 from functools import partial
 from pathlib import Path
@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 
 from localnet.gateway import BICS, LocalGateway
-from localnet.network import LocalNetwork
 from localnet.waiting import wait_until
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.xml_element import Amount
@@ -28,8 +27,8 @@ from tallystick.services.iso.payment import waiting_capacity
 from tallystick.services.iso.payment.free_capacity import FreeCapacity
 from tallystick.services.iso.payment.payment_signer import SigningTerms
 from tallystick.services.iso.reports.account_reports import ReportFile
-from tallystick.testing import RunningNetwork
 from tallystick.wallet.keys.signers import LocalSigner
+from tests.e2e.gateway.gateway_network import GatewayNetwork, run_gateway_network
 from tests.e2e.gateway.stepped_gateway import (
     build_message,
     fetch_payee_balance,
@@ -37,7 +36,6 @@ from tests.e2e.gateway.stepped_gateway import (
     run_gateway,
     write_token_file,
 )
-from tests.networks import run_network
 from tests.unit.network.iso20022.samples import account_xml as account_element
 from tests.unit.network.iso20022.samples import sample_document
 from tests.unit.services.iso.statements import StatementPage, parse_page
@@ -48,19 +46,18 @@ REVIEWER = LocalSigner.generate()
 
 
 @pytest.fixture(scope="module")
-def net(tmp_path_factory: pytest.TempPathFactory, clock: VirtualClock) -> Iterator[RunningNetwork]:
+def net(tmp_path_factory: pytest.TempPathFactory, clock: VirtualClock) -> Iterator[GatewayNetwork]:
     """A network on which bank-a has no euros between tests."""
     folder = tmp_path_factory.mktemp("netting") / "network"
     parameters = Parameters(window_ms=1_000, idle_block_ms=500)
-    with run_network(folder, members=1, parameters=parameters) as network:
+    with run_gateway_network(folder, list(BICS), parameters=parameters) as network:
         network.start_books()
-        LocalGateway(LocalNetwork(network.folder), "bank-a", passes=False).create_config()
         yield network
 
 
 @pytest.fixture
-def gateway_dir(net: RunningNetwork, tmp_path: Path) -> Path:
-    return Path(shutil.copytree(net.folder / "hubs" / "bank-a", tmp_path / "gateway"))
+def gateway_dir(net: GatewayNetwork, tmp_path: Path) -> Path:
+    return net.copy_gateway(tmp_path / "gateway")
 
 
 @pytest.fixture
@@ -69,14 +66,14 @@ def uetr() -> str:
 
 
 @pytest.mark.long(after=1)
-@pytest.mark.parametrize("is_root", [True, False])
+@pytest.mark.parametrize("is_settlement", [True, False])
 @pytest.mark.parametrize("is_bound", [True, False])
 async def test_gateway_can_pay_with_narrowly_scoped_token(
-    net, gateway_dir, uetr, is_root, is_bound
+    net, gateway_dir, uetr, is_settlement, is_bound
 ):
-    account = net.account("bank-a")
-    if not is_root:
-        account = await asyncio.to_thread(net.open_account, "bank-a", net.signer("bank-a"), 3)
+    account = net.settlement("bank-a")
+    if not is_settlement:
+        account = await net.open_gateway_account()
     await asyncio.to_thread(net.fund, account, "1.00", "EUR")
     scope_options = ["--scope=read:accounts", "--account", account.hex()] if is_bound else []
     token = await asyncio.to_thread(
@@ -88,8 +85,8 @@ async def test_gateway_can_pay_with_narrowly_scoped_token(
         assert ("<Cd>ACTV<" if is_bound else "may not read calendars") in gateway.responses[0]
 
 
-async def test_may_wait_option_holds_funded_payment_and_queues_unfunded_one(net, gateway_dir):
-    account = await asyncio.to_thread(net.open_account, "bank-a", net.signer("bank-a"), 3)
+async def test_funded_payment_is_held_and_unfunded_one_is_queued(net, gateway_dir):
+    account = net.settlement("bank-a")
     reviewer = await asyncio.to_thread(net.open_account, "bank-a", REVIEWER)
     row = {"asset": "EUR", "account": account.hex(), "measure": "amount sent", "per": "payment"}
     row |= {"threshold": "5.00", "action": "hold"}
@@ -98,11 +95,10 @@ async def test_may_wait_option_holds_funded_payment_and_queues_unfunded_one(net,
         net.wallet("bank-a") as bank,
         net.wallet("bank-a", reviewer, REVIEWER) as reviewer_wallet,
     ):
-        assert await bank.appoint([reviewer])
-        assert await bank.assign_bank_role("settlement-account", account)
-        assert await bank.change({"bank_rule": [row]})
+        assert await bank.set_reviewers([reviewer])
+        assert await bank.apply_change({"bank_rule": [row]})
         before = await fetch_payee_balance(net)
-        async with run_gateway(gateway_dir, account=account.hex(), may_wait=True) as gateway:
+        async with run_gateway(gateway_dir) as gateway:
             assert await gateway.answers(build_message(queued)) == ["PDNG"]
             assert "queued until" in gateway.responses[0]
             assert await gateway.answers(build_message(both, amount="6.00")) == ["RJCT MS03"]
@@ -113,7 +109,7 @@ async def test_may_wait_option_holds_funded_payment_and_queues_unfunded_one(net,
             )
             assert await gateway.answers(*orders) == ["PDNG", "PDNG"]
             assert all("held for manual review" in response for response in gateway.responses)
-            held = await bank.resolve(account, derive_payment_id("pacs.008", released))
+            held = await bank.fetch_outcome(account, derive_payment_id("pacs.008", released))
             assert await reviewer_wallet.release(held)
             assert await gateway.answers(build_message(recalled, RECALL)) == [
                 "ACSC",
@@ -134,7 +130,9 @@ async def test_full_queue_rejects_payment_until_recall_frees_slot(net, gateway_d
         queue = QueueTerms(now_ms + 3_600_000, 0, Priority.NORMAL, is_for_customer=False)
         terms = SigningTerms(now_ms, 600_000, may_hold=False, queue=queue)
         payments = [
-            signer.sign(n.to_bytes(32), net.account("bank-c"), Amount("USD", 1), ZERO, terms, ZERO)
+            signer.sign(
+                n.to_bytes(32), net.settlement("bank-b"), Amount("USD", 1), ZERO, terms, ZERO
+            )
             for n in range(1, bounds.QUEUE_PAYMENTS_MAX)
         ]
         await signer.wallet.submit_many(payments, wait="ordered")
@@ -149,25 +147,20 @@ async def test_full_queue_rejects_payment_until_recall_frees_slot(net, gateway_d
         assert await gateway.answers(usd_order(overflow)) == ["RJCT QUEUE_FULL"]
         assert await gateway.answers(build_message(last, RECALL)) == ["CNCL", "RJCT DS02"]
         assert await gateway.answers(usd_order(retried)) == ["PDNG"]
-    restored = shutil.copytree(net.folder / "hubs" / "bank-a", gateway_dir.with_name("restored"))
+    restored = net.copy_gateway(gateway_dir.with_name("restored"))
     async with run_gateway(restored) as gateway:
         assert await gateway.answers(usd_order(overflow)) == ["RJCT QUEUE_FULL"]
 
 
 @pytest.fixture
-def hubs(net: RunningNetwork) -> Iterator[tuple[LocalGateway, LocalGateway]]:
-    """The running gateways of bank-b and bank-c, which have no dollars."""
-    pair = tuple(LocalGateway(LocalNetwork(net.folder), bank) for bank in ("bank-b", "bank-c"))
-    for gateway in pair:
-        gateway.create_config()
-    try:
-        for gateway, other in (pair, pair[::-1]):
-            gateway.trust_gateway(other)
+def hubs(net: GatewayNetwork) -> Iterator[tuple[LocalGateway, LocalGateway]]:
+    """The running gateways of bank-c and bank-d, which have no dollars."""
+    pair = net.gateways["bank-c"], net.gateways["bank-d"]
+    with ExitStack() as stack:
+        for gateway in pair:
+            stack.callback(gateway.stop)
             gateway.start()
         yield pair
-    finally:
-        for gateway in pair:
-            gateway.stop()
 
 
 def send_bank_transfer(payer: LocalGateway, payee: LocalGateway, amount: str) -> str:
@@ -205,22 +198,22 @@ def fetch_usd_statement(gateway: LocalGateway, day: date) -> StatementPage:
 
 
 def test_only_settled_payments_are_delivered_and_statements_balance(net, hubs, clock):
-    gateway_b, gateway_c = hubs
-    net.fund(net.account("bank-b"), "1.00", "USD")
+    gateway_c, gateway_d = hubs
+    net.fund(gateway_c.account, "1.00", "USD")
     netted, unsettled = (
-        send_bank_transfer(gateway_b, gateway_c, "5.00"),
-        send_bank_transfer(gateway_b, gateway_c, "70.00"),
+        send_bank_transfer(gateway_c, gateway_d, "5.00"),
+        send_bank_transfer(gateway_c, gateway_d, "70.00"),
     )
     wait_until(
         lambda: (
-            (reported_statuses(gateway_b, netted), reported_statuses(gateway_b, unsettled))
+            (reported_statuses(gateway_c, netted), reported_statuses(gateway_c, unsettled))
             == ({"PDNG"}, {"PDNG"})
         )
     )
-    assert delivered_uetrs(gateway_c) == []
-    offsetting = send_bank_transfer(gateway_c, gateway_b, "4.00")
+    assert delivered_uetrs(gateway_d) == []
+    offsetting = send_bank_transfer(gateway_d, gateway_c, "4.00")
     wait_until(
-        lambda: (delivered_uetrs(gateway_b), delivered_uetrs(gateway_c)) == ([offsetting], [netted])
+        lambda: (delivered_uetrs(gateway_c), delivered_uetrs(gateway_d)) == ([offsetting], [netted])
     )
     with net.blocking_wallet("central-bank") as issuer:
         today, close_ms = datetime.now(UTC).date(), unix_ms() + 45_000
@@ -233,17 +226,17 @@ def test_only_settled_payments_are_delivered_and_statements_balance(net, hubs, c
         wait_until(lambda: issuer.calendar("USD").phase.value == "closed")
     for gateway in hubs:
         # Once a gateway reports this credit of the next date, its books have passed the close.
-        net.fund(net.account(gateway.bank), "0.37", "USD")
+        net.fund(gateway.account, "0.37", "USD")
         wait_until(partial(has_booked, gateway, "0.37"))
-    wait_until(lambda: reported_statuses(gateway_b, netted) == {"PDNG", "ACSC"})
+    wait_until(lambda: reported_statuses(gateway_c, netted) == {"PDNG", "ACSC"})
     for gateway, moved, closing in (
-        (gateway_b, [-5_00, 1_00, 4_00], 0),
-        (gateway_c, [-4_00, 5_00], 1_00),
+        (gateway_c, [-5_00, 1_00, 4_00], 0),
+        (gateway_d, [-4_00, 5_00], 1_00),
     ):
         page = fetch_usd_statement(gateway, today)
         assert sorted(page.moved) == moved
         assert (page.balances["OPBD"], page.balances["CLBD"]) == (0, closing)
-    assert reported_statuses(gateway_b, unsettled) == {
+    assert reported_statuses(gateway_c, unsettled) == {
         "PDNG"
     }  # a close leaves the payments that preceded its day
-    assert delivered_uetrs(gateway_c) == [netted]
+    assert delivered_uetrs(gateway_d) == [netted]

@@ -1,4 +1,4 @@
-"""The gateway under restrictions, queues and cut-offs, including restores and an upgrade."""
+"""The gateway under restrictions, queues and cut-offs, including restores."""
 
 import asyncio
 import shutil
@@ -10,28 +10,25 @@ from pathlib import Path
 import pytest
 from lxml import etree
 
-from localnet.gateway import LocalGateway
-from localnet.network import LocalNetwork
 from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.genesis import Parameters
-from tallystick.network.wire.transactions import Instruction, Transfer
+from tallystick.network.wire.transactions import Instruction, Payment, Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.network.wire.transactions.queues import BusinessDay, date_to_number
-from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.store import message_store
-from tallystick.testing import RunningNetwork
+from tallystick.wallet.core.tx_builder import build_envelope
 from tallystick.wallet.errors import RefundTooLarge
+from tests.e2e.gateway.gateway_network import GatewayNetwork, run_gateway_network
 from tests.e2e.gateway.stepped_gateway import (
     build_evidence,
     build_message,
     fetch_payee_balance,
     run_gateway,
 )
-from tests.networks import run_network
 from tests.unit.network.iso20022.samples import DAY, sample_document
 from tests.virtual_clock import VirtualClock
 
@@ -42,27 +39,18 @@ LEAD_MS = 45_000
 
 
 @pytest.fixture(scope="module")
-def level_5(
-    tmp_path_factory: pytest.TempPathFactory, clock: VirtualClock
-) -> Iterator[RunningNetwork]:
+def net(tmp_path_factory: pytest.TempPathFactory, clock: VirtualClock) -> Iterator[GatewayNetwork]:
     """A network on which bank-a has no euros between tests."""
     folder = tmp_path_factory.mktemp("queues") / "network"
     parameters = Parameters(window_ms=1_000, idle_block_ms=500)
-    with run_network(folder, members=1, parameters=parameters, level=5) as network:
+    with run_gateway_network(folder, parameters=parameters) as network:
         network.start_books()
-        LocalGateway(LocalNetwork(network.folder), "bank-a", passes=False).create_config()
         yield network
 
 
-@pytest.fixture(scope="module")
-def net(level_5: RunningNetwork) -> RunningNetwork:
-    level_5.raise_to_latest_level()
-    return level_5
-
-
 @pytest.fixture
-def gateway_dir(level_5: RunningNetwork, tmp_path: Path) -> Path:
-    return Path(shutil.copytree(level_5.folder / "hubs" / "bank-a", tmp_path / "gateway"))
+def gateway_dir(net: GatewayNetwork, tmp_path: Path) -> Path:
+    return net.copy_gateway(tmp_path / "gateway")
 
 
 @pytest.fixture
@@ -76,16 +64,16 @@ def uetr() -> str:
     return str(uuid.uuid4())
 
 
-async def fund(net: RunningNetwork, amount: str = "1.00", asset: str = "EUR") -> None:
-    await asyncio.to_thread(net.fund, net.account("bank-a"), amount, asset)
+async def fund(net: GatewayNetwork, amount: str = "1.00", asset: str = "EUR") -> None:
+    await asyncio.to_thread(net.fund, net.settlement("bank-a"), amount, asset)
 
 
 async def wait_for_final_transaction(
-    net: RunningNetwork, uetr: str, kind: str = "pacs.008"
+    net: GatewayNetwork, uetr: str, kind: str = "pacs.008"
 ) -> object:
     """Wait for a payment's final outcome, and return its signed transaction."""
-    async with net.wallet("bank-a") as bank:
-        outcome = await bank.resolve(bank.account, derive_payment_id(kind, uetr))
+    async with net.gateway_wallet("bank-a") as bank:
+        outcome = await bank.fetch_outcome(bank.account, derive_payment_id(kind, uetr))
         return decode(
             (
                 await bank.wait_for_outcome(outcome.reference, timeout_s=TIMEOUT_S)
@@ -98,30 +86,24 @@ def with_settlement_time(text: str, tag: str, at: datetime) -> str:
     return text.replace(f"{DAY}</IntrBkSttlmDt>", f"{at.date()}</IntrBkSttlmDt>{element}")
 
 
-async def test_payment_in_flight_during_upgrade_is_paid_once(
-    level_5, gateway_dir, backup, uetr, monkeypatch
+async def test_transfer_that_an_earlier_release_has_signed_is_paid_once(
+    net, gateway_dir, backup, uetr
 ):
-    """This test must run first, because it performs the upgrade."""
-
-    async def skip_submit(*_, **__):
-        return
-
-    async with run_gateway(gateway_dir) as gateway:
-        assert await gateway.answers(build_message(str(uuid.uuid4()))) == ["RJCT AM04"]
-        with monkeypatch.context() as patch:
-            patch.setattr(PaymentSubmitter, "submit", skip_submit)
-            assert await gateway.answers(build_message(uetr)) == ["PDNG"]
-        await asyncio.to_thread(level_5.raise_to_latest_level)
-        before = await fetch_payee_balance(level_5)
+    """Below protocol level 6, a gateway stored its payments as plain transfers."""
+    before = await fetch_payee_balance(net)
+    async with run_gateway(gateway_dir) as gateway, net.gateway_wallet("bank-a") as bank:
+        await gateway.take(build_message(uetr))
+        (row,) = await gateway.database.read(message_store.read_due_messages, unix_ms(), 1)
+        envelope = build_envelope(bank.terms, bank.account, row.key, unix_ms(), 600_000)
+        transfer = bank.sign(Transfer(*envelope, net.settlement("bank-b"), "EUR", 1_00))
+        await gateway.database.write_durably(message_store.store_signed, {row.number: transfer.raw})
         async with run_gateway(backup) as restored:
             assert await restored.answers(build_message(uetr)) == ["PDNG"]
-        assert (
-            await gateway.process_messages() == []
-        )  # its signed transfer must not be reported as rejected
-        await fund(level_5)
-        assert isinstance(await wait_for_final_transaction(level_5, uetr), Instruction)
+        assert await gateway.process_messages() == ["PDNG"]  # the id is taken, but not rejected
+        await fund(net)
+        assert isinstance(await wait_for_final_transaction(net, uetr), Instruction)
         assert await gateway.process_messages() == ["ACSC"]
-    assert await fetch_payee_balance(level_5) == before + 1_00
+    assert await fetch_payee_balance(net) == before + 1_00
 
 
 async def test_queued_payment_is_pending_then_settles_once(net, gateway_dir, backup, uetr):
@@ -144,7 +126,7 @@ async def test_queued_payment_is_pending_then_settles_once(net, gateway_dir, bac
         await fund(net)
         signed = await wait_for_final_transaction(net, uetr)
         assert await gateway.process_messages() == ["ACSC"]
-    assert (signed.priority, signed.options, get_payment_reference(signed)) == (2, 6, root)
+    assert (signed.priority, signed.options, get_payment_reference(signed)) == (2, 7, root)
     assert signed.settle_by_ms == announced[0].until_ms > unix_ms() + 23 * HOUR_MS
     async with run_gateway(backup) as restored:
         assert await restored.process_messages() == ["ACSC"]
@@ -191,7 +173,7 @@ async def test_queued_payment_expires_at_reject_time(net, clock, gateway_dir, ba
 async def test_only_settlement_accounts_can_queue(net, gateway_dir, backup, tmp_path, uetr):
     if datetime.now(UTC).hour == 23:
         pytest.skip("needs a time later on the same day")
-    account = await asyncio.to_thread(net.open_account, "bank-a", net.signer("bank-a"), 3)
+    account = await net.open_gateway_account()
     future_order = with_settlement_time(
         build_message(uetr), "FrTm", datetime.now(UTC) + timedelta(minutes=30)
     )
@@ -201,16 +183,14 @@ async def test_only_settlement_accounts_can_queue(net, gateway_dir, backup, tmp_
     ):
         plain_uetr = str(uuid.uuid4())
         assert await gateway.answers(build_message(plain_uetr)) == ["RJCT AM04"]
-        outcome = await bank.resolve(account, derive_payment_id("pacs.008", plain_uetr))
-        assert isinstance(decode(outcome.receipt.transaction), Transfer)
-        assert (
-            await gateway.gateway.inbox._intake.ingest_file([future_order.encode()])
-        ).rejection.reason == "DT04"
+        outcome = await bank.fetch_outcome(account, derive_payment_id("pacs.008", plain_uetr))
+        assert isinstance(decode(outcome.receipt.transaction), Payment)
+        assert await gateway.answers(future_order.replace(uetr, str(uuid.uuid4()))) == ["RJCT DT04"]
         assert await bank.assign_bank_role("settlement-account", account)
         await gateway.gateway.rules.refresh()
         assert await gateway.answers(future_order) == ["PDNG"]
         assert "earliest settlement time" in gateway.responses[0]
-        assert await bank.assign_bank_role("settlement-account", None)
+        assert await bank.assign_bank_role("settlement-account", net.settlement("bank-a"))
     async with run_gateway(backup, account=account.hex()) as restored:
         # DT04 would claim that nothing was paid, although the payment can still settle.
         assert await restored.answers(future_order) == ["PDNG"]
@@ -218,13 +198,13 @@ async def test_only_settlement_accounts_can_queue(net, gateway_dir, backup, tmp_
 
 
 async def test_queued_return_reduces_refundable_amount(net, gateway_dir, uetr):
-    await asyncio.to_thread(net.fund, net.account("bank-b"), "1.00", "EUR")
-    async with net.wallet("bank-a") as bank, net.wallet("bank-b") as payer:
+    await asyncio.to_thread(net.fund, net.settlement("bank-b"), "1.00", "EUR")
+    async with net.gateway_wallet("bank-a") as bank, net.gateway_wallet("bank-b") as payer:
         assert await payer.pay(bank.account, "1.00", "EUR", id=derive_payment_id("pacs.008", uetr))
         assert await bank.pay(net.account("bank-c"), "1.00", "EUR")
         await asyncio.to_thread(net.fund, net.account("bank-c"), "0.01", "EUR")
         payment = (await bank.history(limit=2))[1]
-        async with run_gateway(gateway_dir, books=net.folder / "books" / "books.toml") as gateway:
+        async with run_gateway(gateway_dir, books=net.books_config) as gateway:
             assert await gateway.answers(build_message(uetr, RETURN)) == ["PDNG"]
             with pytest.raises(RefundTooLarge):
                 await bank.refund(payment, "1.00")
@@ -248,9 +228,7 @@ async def test_queued_return_reduces_refundable_amount(net, gateway_dir, uetr):
 
 
 async def test_controls_give_generic_reasons_and_allow_marker_transactions(net, gateway_dir):
-    key = net.signer("bank-a")
-    account = await asyncio.to_thread(net.open_account, "bank-a", key, 3)
-    await asyncio.to_thread(net.fund, account, "50.00", "EUR")
+    account = await net.open_gateway_account("50.00")
     row = {"asset": "EUR", "account": account.hex(), "measure": "amount sent", "per": "payment"}
     row |= {"threshold": "5.00", "action": "reject", "visible": True}
     large, stopped, unknown, recalled = (str(uuid.uuid4()) for _ in range(4))
@@ -258,7 +236,7 @@ async def test_controls_give_generic_reasons_and_allow_marker_transactions(net, 
         run_gateway(gateway_dir, account=account.hex()) as gateway,
         net.wallet("bank-a") as bank,
     ):
-        assert await bank.change({"bank_rule": [row]})
+        assert await bank.apply_change({"bank_rule": [row]})
         assert await gateway.answers(build_message(large, amount="6.00")) == ["RJCT AM14"]
         assert await bank.restrict(account, RestrictionFlag.CLOSED)
         assert await gateway.answers(build_message(stopped)) == ["RJCT MS03"]
@@ -312,8 +290,7 @@ async def test_customer_cutoff_and_day_close_reject_payments(net, clock, gateway
 async def test_restored_settings_with_the_former_account_pay_nothing_again(
     net, gateway_dir, backup, uetr
 ):
-    account = await asyncio.to_thread(net.open_account, "bank-a", net.signer("bank-a"), 3)
-    await asyncio.to_thread(net.fund, account, "1.00", "EUR")
+    account = await net.open_gateway_account("1.00")
     async with run_gateway(gateway_dir), net.wallet("bank-a") as bank:
         assert await bank.assign_bank_role("settlement-account", account)
     async with run_gateway(gateway_dir, account=account.hex()) as gateway:

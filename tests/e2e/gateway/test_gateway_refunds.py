@@ -1,9 +1,8 @@
-"""With `safe_refunds`, the hub gets RJCT only if it may refund, and an admi.002 for a duplicate."""
+"""The hub gets RJCT only if it may refund, and an admi.002 for a duplicate."""
 
 import asyncio
 import re
 from contextlib import asynccontextmanager
-from shutil import copy
 from unittest.mock import AsyncMock, patch
 
 import aiohttp
@@ -12,7 +11,6 @@ from sqlalchemy import select
 
 from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.common.clock import unix_ms
-from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.uetr_ids import derive_attempt_id, derive_payment_id
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.sync.block_follower import follow
@@ -24,7 +22,6 @@ from tallystick.services.compliance.screening.lists import (
     compute_lists_digest,
     list_versions,
 )
-from tallystick.services.database import migration_runner
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.iso.config import load_config as load_gateway_config
@@ -32,7 +29,6 @@ from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tallystick.services.iso.screening import block_coverage
 from tallystick.services.iso.status.lookups import Remembered, Unavailable
 from tallystick.services.iso.status.markers import MissedDate
-from tallystick.services.iso.store import store_setup
 from tallystick.services.iso.store.message_store import read_backlog
 from tallystick.services.iso.store.store_ownership import owner
 from tallystick.services.runtime.books_config import load_config
@@ -98,9 +94,7 @@ class ScreeningBank(GatewayDriver):
 
 @asynccontextmanager
 async def run_bank(folder, **settings):
-    async with run_gateway(
-        folder, **{"safe_refunds": True, "hold_back_hits": True} | settings
-    ) as driver:
+    async with run_gateway(folder, **settings) as driver:
         hub = ScreeningBank(driver.gateway, folder)
         hub.bank = (await hub.database.read(owner)).bank
         await hub.database.write(
@@ -154,7 +148,7 @@ async def test_confirmed_hit_gives_blck_until_officers_release_it(net, new_gatew
         new_gateway_dir(),
     )
     reader = write_token_file(net, new_gateway_dir(), "--scope", "read:own").read_text()
-    async with run_bank(folder) as hub, serve(hub, net.token("bank-a")) as call:
+    async with run_bank(folder) as hub, serve(hub, net.gateways["bank-a"].hub_token) as call:
         assert await hub.answers(payment) + await hub.screen() == ["PDNG"]
         assert await hub.decide(hits.confirm_hit) == ["BLCK"]
         (blocked,) = hub.responses
@@ -213,8 +207,8 @@ async def test_rejections_from_before_the_setting_are_not_repeated(net, new_gate
     async with run_bank(folder, safe_refunds=False) as hub:
         assert await hub.answers(payment) + await hub.screen() == ["PDNG"]
         assert await hub.decide(hits.confirm_hit) == ["RJCT RC04"]
-        assert await hub.answers(duplicate) == ["RJCT AM05"]
-    async with run_bank(folder) as hub, serve(hub, net.token("bank-a")) as call:
+        assert await hub.answers(duplicate) == ["OLD"]
+    async with run_bank(folder) as hub, serve(hub, net.gateways["bank-a"].hub_token) as call:
         assert "<TxSts>BLCK<" in await call(body=payment)
         assert re.search(
             f"<Ref>M-1<.*<RjctgPtyRsn>AM05<.*<ErrLctn>{uetr}<", await call(body=duplicate)
@@ -224,9 +218,9 @@ async def test_rejections_from_before_the_setting_are_not_repeated(net, new_gate
 async def test_duplicate_does_not_unblock_a_payment_whose_message_is_lost(
     net, new_gateway_dir, uetr, monkeypatch
 ):
-    async with net.wallet("bank-a") as bank:
+    async with net.gateway_wallet("bank-a") as bank:
         id_ = derive_payment_id(CUSTOMER, uetr)
-        assert not await bank.pay(net.account("bank-b"), "900.00", "EUR", id=id_)
+        assert not await bank.pay(net.settlement("bank-b"), "900.00", "EUR", id=id_)
     async with run_bank(new_gateway_dir()) as hub:
         await hub.database.write(reopen_decisions, hub.gateway.worker._parts.vault, unix_ms())
         assert await hub.answers(payment_on(uetr, 0)) + await hub.screen() == ["AM05"]
@@ -247,7 +241,7 @@ async def test_status_request_after_a_duplicate_reaches_a_final_status(
     new_gateway_dir, txid, uetr, is_paid, status
 ):
     others = (sepa_payment(txid, id_).replace("Boulangerie", "Boucherie") for id_ in (None, uetr))
-    async with run_gateway(new_gateway_dir(), safe_refunds=True) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(sepa_payment(txid)) == ["ACSC"]
         assert await hub.answers(*others) == ["AM05"] * 2
         assert await hub.answers(sepa_about(STATUS, txid)) == ["ACSC"]
@@ -289,7 +283,7 @@ async def test_operator_cannot_deny_a_payment_that_a_later_attempt_may_have_made
         assert await hub.answers(payment_on(uetr, -1), payment_on(uetr, 0)) == ["ACSC", "RJCT TM01"]
     lookups = {first_id: Remembered(False, ""), derive_attempt_id(first_id, 2): Unavailable("")}
     replace_lookups(monkeypatch, lookups)
-    async with run_gateway(new_gateway_dir(), safe_refunds=True) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(payment_on(uetr, 0)) == ["PDNG"]
         with pytest.raises(Refused, match="later attempt is unknown"):
             await hub.resolve(uetr, is_paid=False)
@@ -319,29 +313,5 @@ async def test_dated_status_request_ends_although_the_missed_date_is_lost(
         with pytest.raises(Refused, match="before the restore may still settle"):
             await hub.resolve(uetr, is_paid=False)
         execute_sql(hub.config.parent, "UPDATE restores SET restored_ms = 1")
-        assert await hub.resolve(uetr, is_paid=False) == ["RJCT AM05"]
+        assert await hub.resolve(uetr, is_paid=False) == ["AM05"]
         assert await request_status(second) == ["RJCT TM01"]
-
-
-async def test_gateway_does_not_start_beside_an_earlier_release(new_gateway_dir, monkeypatch):
-    monkeypatch.setattr(store_setup, "is_earlier_release_connected", lambda *_: True)
-    with pytest.raises(OperationalError, match="safe_refunds: an earlier release"):
-        async with run_gateway(new_gateway_dir(), safe_refunds=True):
-            pass
-
-
-async def test_earlier_release_does_not_start_after_a_gateway_with_the_setting(
-    new_gateway_dir, tmp_path
-):
-    scripts, folder = tmp_path / "migrations", new_gateway_dir()
-    (scripts / "versions").mkdir(parents=True)
-    copy(migration_runner.MIGRATIONS / "versions/initial_schema.py", scripts / "versions")
-
-    async def start_with_earlier_revisions(**settings):
-        async with run_gateway(folder, **settings) as hub:
-            with patch.object(migration_runner, "MIGRATIONS", scripts):
-                await hub.database.write(migration_runner.migrate)
-
-    await start_with_earlier_revisions()
-    with pytest.raises(OperationalError, match="newer release that is incompatible"):
-        await start_with_earlier_revisions(safe_refunds=True)

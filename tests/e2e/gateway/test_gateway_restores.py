@@ -9,7 +9,6 @@ import shutil
 import uuid
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import replace
 from functools import cache
 from itertools import count
 from pathlib import Path
@@ -17,8 +16,6 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from localnet.gateway import LocalGateway
-from localnet.network import LocalNetwork
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.messages import iter_messages
 from tallystick.network.iso20022.status_writer import parse_status
@@ -37,7 +34,6 @@ from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.status.lookups import Unavailable, Unused
 from tallystick.services.iso.store import message_store
-from tallystick.testing import RunningNetwork
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.submission.used_ids import UsedBefore, UsedIds
@@ -47,6 +43,7 @@ from tests.e2e.gateway.gateway_crashes import (
     back_up_store,
     restore_store,
 )
+from tests.e2e.gateway.gateway_network import GatewayNetwork, run_gateway_network
 from tests.e2e.gateway.stepped_gateway import (
     GatewayDriver,
     build_customer_file,
@@ -56,24 +53,22 @@ from tests.e2e.gateway.stepped_gateway import (
     pay_directly,
     run_gateway,
 )
-from tests.networks import run_network
 from tests.unit.network.iso20022.samples import account_xml, agent_xml
 
 RECALL, STATUS_REQUEST = "camt.056.001.08", "pacs.028.001.03"
 
 
 @pytest.fixture(scope="module")
-def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with run_network(tmp_path_factory.mktemp("restores") / "network", members=1) as network:
-        network.fund(network.account("bank-a"), "1000.00", "EUR")
-        LocalGateway(LocalNetwork(network.folder), passes=False).create_config()
+def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GatewayNetwork]:
+    with run_gateway_network(tmp_path_factory.mktemp("restores") / "network") as network:
+        network.fund(network.settlement("bank-a"), "1000.00", "EUR")
         yield network
 
 
 @pytest.fixture
-def gateway_dir(net: RunningNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def gateway_dir(net: GatewayNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(LocalSigner, "from_keystore", cache(LocalSigner.from_keystore))
-    return Path(shutil.copytree(net.folder / "hubs" / "bank-a", tmp_path / "gateway"))
+    return net.copy_gateway(tmp_path / "gateway")
 
 
 def patch_router(patch: pytest.MonkeyPatch, verdict: Verdict) -> None:
@@ -143,7 +138,7 @@ async def test_final_status_survives_any_crash_and_restore(
                     await before(hub, uetr, patch, statuses)
             assert gateway_run.steps_left < 0 or undisturbed in statuses
             restore_store(gateway_run.backups[backup_index])  # the last backup is a plain restart
-            async with run_gateway(gateway_dir) as hub, net.wallet("bank-a") as bank:
+            async with run_gateway(gateway_dir) as hub, net.gateway_wallet("bank-a") as bank:
                 statuses += await after(hub, uetr)
                 await bank.submit_many(gateway_run.in_flight)
                 statuses += await hub.answers(build_message(uetr, STATUS_REQUEST))
@@ -277,9 +272,6 @@ async def test_recall_of_a_payment_in_a_gap_stays_pending(net, gateway_dir, monk
     await pay_directly(net, uetr := str(uuid.uuid4()))
     monkeypatch.setattr(responder, "describe_gap", lambda *_: "Blocks are missing.")
     async with run_gateway(gateway_dir) as hub:
-        parts = hub.gateway.worker._parts
-        inquiries = replace(parts.inquiries, notice_sender=object())
-        hub.gateway.worker._parts = replace(parts, inquiries=inquiries)
         assert await hub.answers(build_message(uetr, RECALL)) == ["PDCR"]
         assert "Blocks are missing." in hub.responses[0]
 
@@ -295,12 +287,8 @@ async def test_return_is_not_rejected_while_restored_books_lack_its_payment(
 
 
 async def test_payments_of_former_accounts_are_recognized_after_any_restore(net, gateway_dir):
-    accounts = [net.account("bank-a")]
-    for _ in range(2):
-        accounts.append(
-            await asyncio.to_thread(net.open_account, "bank-a", net.signer("bank-a"), 3)
-        )
-        await asyncio.to_thread(net.fund, accounts[-1], "100.00", "EUR")
+    accounts = [net.settlement("bank-a")]
+    accounts += [await net.open_gateway_account("100.00") for _ in range(2)]
     backups, balance = [back_up_store(gateway_dir)], await fetch_payee_balance(net)
     payments = [build_message(str(uuid.uuid4())) for _ in accounts]
     rejected = build_message(str(uuid.uuid4()), amount="500.00")
@@ -326,16 +314,16 @@ async def test_reused_uetr_is_rejected_only_after_original_is_final(gateway_dir,
         with monkeypatch.context() as patch:
             patch_router(patch, Verdict(PENDING))
             assert await hub.answers(build_message(uetr), second) == ["PDNG", "PDNG"]
-        assert await hub.process_messages() == ["ACSC", "RJCT AM05"]
+        assert await hub.process_messages() == ["ACSC", "AM05"]
     restore_store(empty_backup)
     async with run_gateway(gateway_dir) as hub:
-        assert await hub.answers(second) == ["RJCT AM05"]
+        assert await hub.answers(second) == ["AM05"]
 
 
 async def test_recall_stops_cover_payment(gateway_dir):
     uetr = str(uuid.uuid4())
     async with run_gateway(gateway_dir) as hub:
-        assert await hub.answers(build_message(uetr).replace("INDA", "COVE")) == ["RJCT AG03"]
+        assert await hub.answers(build_message(uetr).replace("INDA", "COVE")) == ["AG03"]
         assert await hub.answers(build_message(uetr, RECALL)) == ["CNCL"]
         assert await hub.answers(build_message(uetr, "pacs.009.001.08")) == ["RJCT DS02"]
         assert await hub.database.read(message_store.read_backlog) == (0, None)
@@ -343,13 +331,13 @@ async def test_recall_stops_cover_payment(gateway_dir):
 
 async def test_rejected_order_consumes_id_and_moves_no_money(net, gateway_dir):
     uetr = str(uuid.uuid4())
-    async with run_gateway(gateway_dir) as hub, net.wallet("bank-a") as bank:
+    async with run_gateway(gateway_dir) as hub, net.gateway_wallet("bank-a") as bank:
         balance = (await bank.balance(confirmed=True)).minor
         assert await hub.answers(build_message(uetr).replace("BANKFRPP", "NEWBFRPP")) == [
             "RJCT RC04"
         ]
         id_ = derive_payment_id("pacs.008", uetr)
-        assert not await bank.pay(net.account("bank-b"), "1.00", "EUR", id=id_)
+        assert not await bank.pay(net.settlement("bank-b"), "1.00", "EUR", id=id_)
         assert (await bank.balance(confirmed=True)).minor == balance
 
 
@@ -357,10 +345,12 @@ async def test_order_paid_under_legacy_id_is_not_paid_again(net, gateway_dir):
     file = build_message("", "pain.001.001.09").replace("M-1", uuid.uuid4().hex)
     file = file.replace("<Cdtr>", agent_xml("CdtrAgt", "BANKFRPP") + "<Cdtr>")
     orders = [part for part in iter_messages([file.encode()]) if part.order]
-    async with run_gateway(gateway_dir) as hub, net.wallet("bank-a") as bank:
+    async with run_gateway(gateway_dir) as hub, net.gateway_wallet("bank-a") as bank:
         for order in orders:
             amount = bank.terms.text(order.content.batches[0].orders[0].amount.minor, "EUR")
-            assert await bank.pay(net.account("bank-b"), amount, "EUR", id=derive_legacy_key(order))
+            assert await bank.pay(
+                net.settlement("bank-b"), amount, "EUR", id=derive_legacy_key(order)
+            )
         balance = await fetch_payee_balance(net)
         assert await hub.answers(file) == ["PDNG"] * 2
         for order in orders:
@@ -404,7 +394,7 @@ async def test_reused_msgid_accepted_during_outage_pays_nothing(net, gateway_dir
         with monkeypatch.context() as patch:
             patch.setattr(DuplicateCheck, "look_up", report_unreachable)
             assert await hub.answers(build_customer_file(id_, "4.00", "1.00")) == ["PDNG"] * 2
-        assert await hub.process_messages() == ["RJCT AM05"] * 2
+        assert await hub.process_messages() == ["AM05"] * 2
     assert await fetch_payee_balance(net) == balance + 1_00
 
 
@@ -458,11 +448,7 @@ async def test_file_with_changed_payment_ids_pays_nothing_after_restore(
         intake_result = await intake.ingest_file([second.encode()])
         statuses = await hub.process_messages()
     assert await fetch_payee_balance(net) == balance + 2_00
-    assert (
-        intake_result.rejection.reason == "DU01"
-        if is_checked_on_intake
-        else "RJCT AM05" in statuses
-    )
+    assert intake_result.rejection.reason == "DU01" if is_checked_on_intake else "AM05" in statuses
 
 
 COVER = "pacs.009.001.08"

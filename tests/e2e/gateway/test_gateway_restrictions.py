@@ -8,8 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from localnet.gateway import BICS, LocalGateway
-from localnet.network import LocalNetwork
+from localnet.gateway import BICS
 from localnet.waiting import wait_until_async
 from tallystick import LocalSigner, RestrictionFlag
 from tallystick.network.proofs.uetr_ids import derive_payment_id
@@ -20,13 +19,13 @@ from tallystick.services.compliance.cases.customer_freezes import (
     read_freeze_state,
 )
 from tallystick.services.iso.payment.books_progress import wait_for_ledger_height
+from tests.e2e.gateway.gateway_network import run_gateway_network
 from tests.e2e.gateway.stepped_gateway import (
     build_message,
     execute_sql,
     run_gateway,
     write_token_file,
 )
-from tests.networks import run_network
 from tests.unit.network.iso20022.samples import IBAN, agent_xml, sample_document
 
 ORDER = sample_document("pain.001.001.09").replace(
@@ -37,10 +36,9 @@ ORDER = sample_document("pain.001.001.09").replace(
 @pytest.fixture(scope="module")
 def net(tmp_path_factory):
     folder = tmp_path_factory.mktemp("restrictions") / "network"
-    with run_network(folder, members=1, parameters=Parameters(window_ms=1_000)) as network:
+    with run_gateway_network(folder, parameters=Parameters(window_ms=1_000)) as network:
         network.start_books()
-        network.fund(network.account("bank-a"), "1000.00", "EUR")
-        LocalGateway(LocalNetwork(network.folder), "bank-a", passes=False).create_config()
+        network.fund(network.settlement("bank-a"), "1000.00", "EUR")
         yield network
 
 
@@ -57,14 +55,14 @@ async def register_customer(net, account) -> None:
         assert await bank.link_customer(bytes(range(32)), [account])
         payees = [
             {"name": "Müller", "account": account.hex(), "iban": IBAN},
-            {"name": "bank-b", "account": net.account("bank-b").hex(), "bic": BICS["bank-b"]},
+            {"name": "bank-b", "account": net.settlement("bank-b").hex(), "bic": BICS["bank-b"]},
         ]
         assert (await bank.books.payees.add(payees)).added == 2
 
 
 @pytest.mark.parametrize("can_read", [True, False])
 async def test_restricted_customer_is_declined_until_lifted(net, customer, tmp_path, can_read):
-    settings = {"books": net.folder / "books" / "books.toml"}
+    settings = {"books": net.books_config}
     if not can_read:
         settings["token"] = write_token_file(net, tmp_path, "--scope=submit")
     async with (
@@ -91,7 +89,7 @@ async def test_restricted_customer_is_declined_until_lifted(net, customer, tmp_p
 
 @asynccontextmanager
 async def run_on_shared_books(net):
-    settings = {"books": net.folder / "books" / "books.toml"}
+    settings = {"books": net.books_config, "fund_customer_returns": True}
     async with run_gateway(net.folder / "hubs" / "bank-a", **settings) as hub:
         yield hub, hub.gateway.freezes.restrictions
 
@@ -103,8 +101,8 @@ async def catch_up(hub):
 
 async def test_freeze_ends_a_queued_payment_and_delays_a_return(net, customer):
     uetr = str(uuid.uuid4())
-    await asyncio.to_thread(net.fund, net.account("bank-b"), "1.00", "EUR")
-    async with net.wallet("bank-b") as other:
+    await asyncio.to_thread(net.fund, net.settlement("bank-b"), "1.00", "EUR")
+    async with net.gateway_wallet("bank-b") as other:
         assert await other.pay(customer, "1.00", "EUR", id=derive_payment_id("pacs.008", uetr))
     async with net.wallet("bank-a") as bank, run_on_shared_books(net) as (hub, _):
         assert await hub.answers(build_message(str(uuid.uuid4()), amount="5000.00")) == ["PDNG"]
@@ -119,8 +117,8 @@ async def test_freeze_ends_a_queued_payment_and_delays_a_return(net, customer):
 
 async def test_return_that_a_freeze_has_cancelled_can_be_sent_again(net, customer):
     uetr = str(uuid.uuid4())
-    await asyncio.to_thread(net.fund, net.account("bank-b"), "2000.00", "EUR")
-    async with net.wallet("bank-b") as other:
+    await asyncio.to_thread(net.fund, net.settlement("bank-b"), "2000.00", "EUR")
+    async with net.gateway_wallet("bank-b") as other:
         assert await other.pay(customer, "2000.00", "EUR", id=derive_payment_id("pacs.008", uetr))
     later = build_message(uetr, "pacs.004.001.09", "2000.00")
     first = re.sub("(?<=<IntrBkSttlmDt>)[^<]+", "2020-01-02", later)
@@ -132,7 +130,7 @@ async def test_return_that_a_freeze_has_cancelled_can_be_sent_again(net, custome
         await catch_up(hub)
         await hub.gateway.freezes._stop_payments()
         assert await hub.process_messages() == ["RJCT TM01"]
-        await asyncio.to_thread(net.fund, net.account("bank-a"), "2000.00", "EUR")
+        await asyncio.to_thread(net.fund, net.settlement("bank-a"), "2000.00", "EUR")
         assert await hub.answers(later) == ["PDNG"]
         await replace(hub.gateway.freezes)._stop_payments()
         assert await bank.lift(customer, customer=True)

@@ -209,7 +209,7 @@ async def test_form_that_settles_after_the_resolution_is_never_reported_as_rejec
         assert await hub.answers(sepa_payment(txid, uetr)) == ["ACSC"]
     lookups = {markers.TransactionClaim.derive_id(derived_uetr): Remembered(False, "")}
     replace_lookups(monkeypatch, lookups)
-    async with run_gateway(folder, safe_refunds=True) as hub:
+    async with run_gateway(folder) as hub:
         assert await hub.answers(sepa_payment(txid)) == ["PDNG"]
         assert await hub.resolve(derived_uetr, is_paid=False) == ["ACSC"]
         lookups.clear()  # the gap is filled
@@ -227,7 +227,7 @@ async def test_duplicate_cannot_be_resolved_while_its_copy_is_open(
         assert await hub.answers(owner) == ["ACSC"]
         monkeypatch.setattr(DirectoryRouter, "resolve_routes", postpone_routing)
         assert await hub.answers(sepa_payment(txid, uetr)) == ["PDNG"]
-        assert "RJCT AM05" in await hub.answers(sepa_payment(txid))
+        assert "AM05" in await hub.answers(sepa_payment(txid))
         with pytest.raises(Refused, match="its TxId may still settle"):
             await hub.resolve(derived_uetr, is_paid=False)
 
@@ -278,9 +278,9 @@ async def test_each_payment_of_a_faulty_batch_gets_a_status_that_survives_a_rest
     before = await fetch_payee_balance(net)
     async with run_gateway(new_gateway_dir()) as hub:
         assert await send(hub, paid) == ["ACSC"]
-    async with run_gateway(new_gateway_dir(), safe_refunds=True, structured_addresses=True) as hub:
+    async with run_gateway(new_gateway_dir(), structured_addresses=True) as hub:
         assert await send(hub, batch) == ["ACSC", "ACSC", "RJCT AC01", "RJCT DT04", "RJCT FF01"]
-    async with run_gateway(new_gateway_dir(), safe_refunds=True) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(wrong, card) == ["RJCT AC01", "RJCT FF01"]
         cover = payment_on(str(uuid.uuid4()), 0).replace("INDA", "COVE")
         assert await hub.answers(cover.replace(">FR14", ">FR15")) == ["AG03"]
@@ -380,7 +380,7 @@ async def test_only_the_message_that_was_paid_gets_its_status_after_a_restore(
             assert await send(hub, sepa_payment(*ids)) == ["ACSC"]
     async with run_gateway(new_gateway_dir(), payment_id=setting) as hub:
         other = sepa_payment(*ids).replace("Boulangerie", "Boucherie")
-        assert await send(hub, other) == ["RJCT AM05"]
+        assert await send(hub, other) == ["AM05"]
         assert await hub.answers(sepa_about(STATUS, *ids)) == ["ACSC"]
         assert await send(hub, sepa_payment(*ids)) == ["ACSC"]
         for text, status in (sepa_payment(*ids), b">ACSC<"), (other, b">AM05<"):
@@ -397,8 +397,10 @@ async def test_payment_without_a_fingerprint_needs_the_word_of_the_payees_bank(
         return [build_evidence(bank, payments[0].to_outbound(b"", None), roots.pop())]
 
     roots, id_ = [b"\1" * 32, b"\2" * 32], derive_payment_id("pacs.008", uetr)
-    async with run_gateway(new_gateway_dir()) as hub, net.wallet("bank-a") as bank:
-        assert await bank.pay(net.account("bank-b"), "1.00", "EUR", id=id_, payload_root=roots[0])
+    async with run_gateway(new_gateway_dir()) as hub, net.gateway_wallet("bank-a") as bank:
+        assert await bank.pay(
+            net.settlement("bank-b"), "1.00", "EUR", id=id_, payload_root=roots[0]
+        )
         hub.gateway.worker._parts.processor.statuses._deliver = deliver
         assert await hub.answers(payment_on(uetr, 0)) == ["PDNG"]
         assert await hub.process_messages() == ["ACSC"]
@@ -414,7 +416,7 @@ async def test_customer_cannot_stop_a_payment_of_a_running_gateway(
     async with net.wallet("bank-a", account, key) as other:
         started_ms = unix_ms() - other.terms.max_validity_ms
         id_ = derive_payment_id("pacs.008", uetr)
-        assert await other.pay(net.account("bank-b"), "1.00", "EUR", id=id_)
+        assert await other.pay(net.settlement("bank-b"), "1.00", "EUR", id=id_)
     monkeypatch.setattr(other_accounts, "unix_ms", lambda: started_ms)
     async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(payment_on(uetr, 0)) == [status]

@@ -1,6 +1,6 @@
 """A gateway whose key is in a token, and one whose key cannot meet its account's threshold."""
 
-import shutil
+import asyncio
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -8,40 +8,34 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from localnet.gateway import LocalGateway
-from localnet.network import LocalNetwork
+from localnet.settlement_account import send_jointly
 from servers.softhsm import SoftHsm
-from tallystick import LocalSigner
 from tallystick.services.iso import worker
 from tallystick.services.iso.config import load_config
-from tallystick.testing import RunningNetwork
+from tests.e2e.gateway.gateway_network import GatewayNetwork, run_gateway_network
 from tests.e2e.gateway.stepped_gateway import build_message, fetch_payee_balance, run_gateway
-from tests.networks import run_network
 from tests.unit.wallet.key_files import create_key
 
 
 @pytest.fixture(scope="module")
-def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with run_network(tmp_path_factory.mktemp("signers") / "network", members=1) as network:
-        network.start_books()
-        for bank in ("bank-a", "bank-b", "bank-c"):
-            network.fund(network.account(bank), "10000.00", "EUR")
-            LocalGateway(LocalNetwork(network.folder), bank, passes=False).create_config()
+def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GatewayNetwork]:
+    folder = tmp_path_factory.mktemp("signers") / "network"
+    with run_gateway_network(folder, ("bank-a", "bank-b", "bank-c")) as network:
+        network.fund(network.settlement("bank-a"), "10000.00", "EUR")
         yield network
 
 
 async def test_payment_waits_for_removed_hardware_token_and_settles_once(
-    net: RunningNetwork, hsm: SoftHsm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    net: GatewayNetwork, hsm: SoftHsm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(worker, "ERROR_PAUSE_S", 0)
-    gateway_dir = Path(shutil.copytree(net.folder / "hubs" / "bank-a", tmp_path / "gateway"))
+    gateway_dir = net.copy_gateway(tmp_path / "gateway")
     uri, config = hsm.uri("bank", "gateway"), gateway_dir / "iso.toml"
     lines = config.read_text().splitlines(keepends=True)
     other_settings = [line for line in lines if not line.startswith(("keystore", "password"))]
     config.write_text(f'keystore = "{uri}"\n' + "".join(other_settings))
     assert load_config(config).password is None
-    async with net.wallet("bank-a") as bank:
-        assert await bank.replace_keys([create_key(uri)])
+    await asyncio.to_thread(net.replace_gateway_key, "bank-a", create_key(uri))
     balance_before = await fetch_payee_balance(net)
 
     async with run_gateway(gateway_dir) as gateway:
@@ -63,11 +57,15 @@ async def test_payment_waits_for_removed_hardware_token_and_settles_once(
 
 
 async def test_unreachable_signature_threshold_is_reported_at_startup(
-    net: RunningNetwork, tmp_path: Path
+    net: GatewayNetwork, tmp_path: Path
 ) -> None:
-    gateway_dir = Path(shutil.copytree(net.folder / "hubs" / "bank-c", tmp_path / "gateway"))
-    async with net.wallet("bank-c") as bank:
-        assert await bank.replace_keys([bank.signer.key, LocalSigner.generate().key], threshold=2)
+    gateway_dir = net.copy_gateway(tmp_path / "gateway", "bank-c")
+
+    def remove_signing_limits() -> None:
+        with net.gateways["bank-c"].open_wallet() as wallet:
+            send_jointly(wallet, wallet.plan_signing_limits({}), net.gateways["bank-c"].signers)
+
+    await asyncio.to_thread(remove_signing_limits)
     async with run_gateway(gateway_dir) as gateway:
         with capture_logs() as logs:
             await gateway.gateway.monitor.check()

@@ -8,37 +8,43 @@ import uuid
 import pytest
 from typer.testing import CliRunner
 
-from localnet.gateway import LocalGateway
-from localnet.network import LocalNetwork
+from localnet.gateway import BICS
 from localnet.waiting import TIMEOUT_S
 from tallystick.__main__ import app
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
+from tests.e2e.gateway.gateway_network import run_gateway_network
 from tests.e2e.gateway.stepped_gateway import build_message, run_gateway
-from tests.networks import run_network
 from tests.unit.network.iso20022.samples import UETR, to_sepa
 
-LIMIT = {"tier": 3, "one_payment": "100.00", "in_24_hours": "9000.00", "people_decide": "500.00"}
+LIMIT = {"tier": 3, "one_payment": "100.00", "in_24_hours": "9000.00", "review_limit": "500.00"}
 RECEIVED, REPORTED = "Message received from your payment hub", "Reported to your payment hub"
 
 
 @pytest.fixture
 def hub(tmp_path):
-    with run_network(tmp_path / "network", members=1) as network:
+    with run_gateway_network(tmp_path / "network") as network:
         network.start_books()
         with network.blocking_wallet("central-bank") as governor:
-            assert governor.change({"limit": [{"asset": "EUR", **LIMIT}]})
-        network.fund(network.account("bank-a"), "1000.00", "EUR")
-        gateway = LocalGateway(LocalNetwork(network.folder), "bank-a", passes=False)
-        gateway.create_config()
-        books = network.folder / "books/books.toml"
-        config = re.sub(r"(?m)^books = .*", f'books = "{books}"', gateway.config.read_text())
+            assert governor.apply_change({"limit": [{"asset": "EUR", **LIMIT}]})
+        network.fund(network.settlement("bank-a"), "1000.00", "EUR")
+        gateway = network.gateways["bank-a"]
+        config = re.sub(
+            r"(?m)^books = .*", f'books = "{network.books_config}"', gateway.config.read_text()
+        )
         gateway.config.write_text(config)
         yield network, gateway
 
 
 async def test_trace_and_metrics_cover_settled_refused_and_held_payments(hub):
     network, local = hub
-    await local.initialize_store(network.folder / "books/books.toml")
+    async with network.wallet("bank-a") as bank:
+        accounts = network.settlement("bank-b"), network.account("bank-c")
+        await bank.books.payees.add(
+            [
+                {"name": name, "account": account.hex(), "bic": BICS[name]}
+                for name, account in zip(("bank-b", "bank-c"), accounts, strict=True)
+            ]
+        )
     refused, held = str(uuid.uuid4()), str(uuid.uuid4())
     messages = (
         to_sepa(build_message(UETR), "TX-4711"),
@@ -58,7 +64,7 @@ async def test_trace_and_metrics_cover_settled_refused_and_held_payments(hub):
         assert all(re.fullmatch(r"[-\d]{10}T[:.\d]{12}Z", step["time"]) for step in steps)
         return [*(step["title"] for step in steps), payment["waiting_for"]]
 
-    async with run_gateway(local.folder, may_wait=True) as driver:
+    async with run_gateway(local.folder) as driver:
         assert await driver.answers(*messages) == ["ACSC", "PDNG", "RJCT RC04"]
         assert await trace(" tx-4711 ") == [RECEIVED, "Settled", REPORTED, None]
         assert await trace(held) == [RECEIVED, "Reached the ledger", "a final status"]

@@ -9,12 +9,18 @@ import time
 import uuid
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import ExitStack
 from signal import SIGTERM
 
 import pytest
 
-from localnet.gateway import LocalGateway, get_root_account, open_root_wallet
-from localnet.network import ChildProcess, LocalNetwork, tallystick_command
+from localnet.gateway import (
+    LISTED_NAME,
+    LocalGateway,
+    open_root_wallet,
+    set_up_gateways,
+)
+from localnet.network import LocalNetwork, tallystick_command
 from localnet.waiting import wait_until
 from tallystick.network.iso20022.messages import read
 from tests.e2e.gateway.stepped_gateway import read_statuses
@@ -51,21 +57,16 @@ def wait_for_bookings(hub: LocalGateway, uetrs: list[str]) -> dict[str, int]:
 
 @pytest.fixture(scope="module")
 def hubs(network: LocalNetwork) -> Iterator[tuple[LocalGateway, LocalGateway]]:
-    """The gateways of bank A, which is funded, and bank B. They trust each other."""
-    with open_root_wallet(network, "central-bank") as issuer:
-        assert issuer.issue(get_root_account(network, "bank-a"), "100000.00", "EUR")
+    """The running gateways of bank A, which is funded, and bank B."""
     gateways = LocalGateway(network, "bank-a"), LocalGateway(network, "bank-b")
-    for gateway in gateways:
-        gateway.create_config()
-    gateways[0].trust_gateway(gateways[1])
-    gateways[1].trust_gateway(gateways[0])
-    try:
+    set_up_gateways(*gateways)
+    with open_root_wallet(network, "central-bank") as issuer:
+        assert issuer.issue(gateways[0].account, "100000.00", "EUR")
+    with ExitStack() as stack:
         for gateway in gateways:
+            stack.callback(gateway.stop)
             gateway.start()
         yield gateways
-    finally:
-        for gateway in gateways:
-            gateway.stop()
 
 
 @pytest.fixture
@@ -75,7 +76,7 @@ def hub(hubs: tuple[LocalGateway, LocalGateway]) -> LocalGateway:
 
 def get_payee_balance(network: LocalNetwork) -> int:
     """Return bank B's balance in euro cents."""
-    with open_root_wallet(network, "bank-b") as bank:
+    with LocalGateway(network, "bank-b").open_wallet() as bank:
         return bank.balance(confirmed=True).minor.get("EUR", 0)
 
 
@@ -90,7 +91,7 @@ def test_posted_message_settles_and_duplicate_gets_same_response(
     first_response = hub.call("POST", "/v1/iso20022", build_message(uetr))
     assert hub.call("POST", "/v1/iso20022", build_message(uetr)) == first_response
     assert hub.call("GET", f"/v1/iso20022/{uetr}") == first_response
-    assert "AM05" in post_until_final(hub, build_message(uetr, "2.00"))
+    wait_until(lambda: "<RjctgPtyRsn>AM05<" in post_message(hub, build_message(uetr, "2.00")))
     assert get_payee_balance(network) == balance_before + 100
     assert wait_for_bookings(hub, [uetr]) == {uetr: 1}
     (position,) = re.findall("<ClrSysRef>(.*?)</ClrSysRef>", first_response[1].decode())
@@ -235,37 +236,14 @@ def test_both_banks_flag_sanctioned_name_in_message(
     hubs: tuple[LocalGateway, LocalGateway],
 ) -> None:
     """Each bank's gateway passes the names to that bank's fraud service."""
-    services = []
-    try:
-        for hub in hubs:
-            (hub.folder / "fraud.toml").write_text('books = "books.toml"\nlisten = "127.0.0.1:0"\n')
-            (hub.folder / "list.csv").write_text(
-                "id,schema,name,aliases\nNK-1,Person,Oskel Varnik,\n"
-            )
-            run_screening_command(hub, "import", "opensanctions", "list.csv", "--name", "test")
-            command = tallystick_command(
-                "fraud", "run", "--config", str(hub.folder / "fraud.toml"), "--json"
-            )
-            services.append(
-                ChildProcess.start("fraud", command, hub.folder / "fraud.log", announces=True)
-            )
-        for service in services:
-            service.wait_for_announcement()
-        message = build_message(*new_uetrs(1)).replace(b"Boulangerie Petit", b"Oskel Varnick")
-        # No limit row enforces screening on this network, so the payment settles.
-        assert "ACSC" in post_until_final(hubs[0], message)
-        for hub in hubs:
-            wait_until(lambda hub=hub: run_screening_command(hub, "status")["hits"]["open"] == 1)
-    finally:
-        for service in services:
-            service.stop()
-        for hub in hubs:
-            run_screening_command(hub, "remove", "test")
+    (uetr,) = new_uetrs(1)
+    message = build_message(uetr).replace(b"Boulangerie Petit", LISTED_NAME.encode())
+    # No limit row enforces screening on this network, so the payment settles.
+    assert "ACSC" in post_until_final(hubs[0], message)
     for hub in hubs:
-        assert (
-            "varnick"
-            not in "".join(log_file.read_text() for log_file in hub.folder.glob("*.log")).lower()
-        )
+        wait_until(lambda hub=hub: run_screening_command(hub, "status")["hits"]["open"] == 1)
+        assert LISTED_NAME.lower() not in (hub.folder / "hub.log").read_text().lower()
+    assert uetr not in read_folder_text(hubs[1], "received")
 
 
 def test_gateway_exits_cleanly_on_sigterm(hub: LocalGateway) -> None:

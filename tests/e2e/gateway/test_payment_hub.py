@@ -27,11 +27,12 @@ from tallystick.network.wire.transactions import Transfer
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.payment import duplicate_check
 from tallystick.services.iso.store import message_store
-from tallystick.testing import RunningNetwork, free_base_port
+from tallystick.testing import free_base_port
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.errors import Unreachable
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedIds, Word
+from tests.e2e.gateway.gateway_network import GatewayNetwork, run_gateway_network
 from tests.e2e.gateway.stepped_gateway import (
     build_message,
     execute_sql,
@@ -39,7 +40,6 @@ from tests.e2e.gateway.stepped_gateway import (
     pay_directly,
     run_gateway,
 )
-from tests.networks import run_network
 
 DOCS = Path(__file__).parents[3] / "docs"
 COMPATIBILITY = (DOCS / "reference/compatibility.md").read_text()
@@ -48,26 +48,15 @@ REFERENCE = (DOCS / "reference/iso20022.md").read_text()
 
 
 @pytest.fixture(scope="module")
-def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with run_network(tmp_path_factory.mktemp("hub") / "my-network") as running:
-        running.fund(running.account("bank-a"), "100000.00", "EUR")
-        running.start_books()
+def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GatewayNetwork]:
+    with run_gateway_network(tmp_path_factory.mktemp("hub") / "network") as running:
+        running.fund(running.settlement("bank-a"), "100000.00", "EUR")
         yield running
 
 
-@pytest.fixture(scope="module")
-def gateway_template(net: RunningNetwork) -> Path:
-    """Create the directory of a new gateway that has its own store and forwards no messages to
-    other banks.
-    """
-    gateway = LocalGateway(LocalNetwork(net.folder), passes=False)
-    gateway.create_config()
-    return gateway.folder
-
-
 @pytest.fixture
-def gateway_dir(gateway_template: Path, tmp_path: Path) -> Path:
-    return Path(shutil.copytree(gateway_template, tmp_path / "gateway"))
+def gateway_dir(net: GatewayNetwork, tmp_path: Path) -> Path:
+    return net.copy_gateway(tmp_path / "gateway")
 
 
 @pytest.fixture
@@ -75,7 +64,7 @@ def uetr() -> str:
     return str(uuid.uuid4())
 
 
-def fetch_ledger(net: RunningNetwork, last_height: int) -> bytes:
+def fetch_ledger(net: GatewayNetwork, last_height: int) -> bytes:
     """Return every block up to at least `last_height`, with its transactions and findings."""
     ledger, height = b"", 0
     while height < last_height:
@@ -94,7 +83,7 @@ async def test_customer_names_and_ibans_do_not_reach_the_ledger(net, gateway_dir
     unroutable = build_message(rejected_uetr).replace("BANKFRPP", "NEWBFRPP")
     details = re.findall("<(?:Nm|IBAN)>([^<&]+)", message)
     assert len(details) >= 4
-    async with run_gateway(gateway_dir) as gateway, net.wallet("bank-a") as bank:
+    async with run_gateway(gateway_dir) as gateway, net.gateway_wallet("bank-a") as bank:
         assert await gateway.answers(message, unroutable) == ["ACSC", "RJCT RC04"]
         height = (await bank.balance(confirmed=True)).height
     ledger = await asyncio.to_thread(fetch_ledger, net, height)
@@ -121,10 +110,10 @@ async def test_paid_payment_is_not_rejected_after_store_loss(net, gateway_dir):
     lost, elsewhere, other, recalled = (str(uuid.uuid4()) for _ in range(4))
     for paid_uetr in (lost, other, recalled):
         await pay_directly(net, paid_uetr)
-    await pay_directly(net, elsewhere, to="bank-c")
+    await pay_directly(net, elsewhere, to=net.account("bank-c"))
     balance_before = await fetch_payee_balance(net)
     async with run_gateway(gateway_dir) as gateway:
-        assert await gateway.answers(build_message(other, amount="2.00")) == ["RJCT AM05"]
+        assert await gateway.answers(build_message(other, amount="2.00")) == ["AM05"]
         recall = build_message(recalled, "camt.056.001.08")
         assert await gateway.answers(build_message(recalled), recall) == ["PDNG", "RJCR NARR"]
         assert await gateway.resolve(recalled, is_paid=True) == ["ACSC"]
@@ -135,14 +124,14 @@ async def test_paid_payment_is_not_rejected_after_store_loss(net, gateway_dir):
 
 
 async def test_expired_signed_payment_reports_later_settlement(net, gateway_dir, uetr):
-    async with run_gateway(gateway_dir) as gateway, net.wallet("bank-a") as bank:
+    async with run_gateway(gateway_dir) as gateway, net.gateway_wallet("bank-a") as bank:
         await gateway.take(build_message(uetr))
         (row,) = await gateway.database.read(message_store.read_due_messages, unix_ms(), 500)
         envelope = tx_builder.build_envelope(
             bank.terms, bank.account, row.key, unix_ms() - 120_000, 1_000
         )
         overdue = bank.sign(
-            Transfer(*envelope, creditor=net.account("bank-b"), asset="EUR", amount_minor=100)
+            Transfer(*envelope, creditor=net.settlement("bank-b"), asset="EUR", amount_minor=100)
         )
         await gateway.database.write_durably(message_store.store_signed, {row.number: overdue.raw})
     execute_sql(gateway_dir, "UPDATE iso_messages SET came_ms = came_ms - 86400000")
@@ -192,8 +181,8 @@ async def test_status_request_selects_right_payment_when_uetr_is_shared(gateway_
     covered_payment = build_message(uetr).replace("INDA", "COVE")
     status_request = build_message(uetr, "pacs.028.001.03")
     async with run_gateway(gateway_dir) as gateway:
-        assert await gateway.answers(covered_payment) == ["RJCT AG03"]
-        assert await gateway.answers(status_request) == ["RJCT AG03"]
+        assert await gateway.answers(covered_payment) == ["AG03"]
+        assert await gateway.answers(status_request) == ["AG03"]
         assert await gateway.answers(build_message(uetr, "pacs.009.001.08")) == ["ACSC"]
         assert await gateway.answers(status_request.replace("M-1", "M-2")) == ["ACSC"]
         (recall_status,) = await gateway.answers(build_message(uetr, "camt.056.001.08"))
@@ -240,7 +229,7 @@ def test_guide_commands_settle_payments_between_gateways(net, monkeypatch):
     peer_gateway.create_config()
     shutil.copy(load_config(peer_gateway.config).card, "bank-b.json")
     banks = re.search(r"```csv\n(.*?)```", PAGE, re.DOTALL)[1]
-    Path("banks.csv").write_text(re.sub("[0-9a-f]+…", net.account("bank-b").hex(), banks))
+    Path("banks.csv").write_text(re.sub("[0-9a-f]+…", net.settlement("bank-b").hex(), banks))
     *setup_commands, start_command = re.findall(r"^tallystick .*", PAGE, re.MULTILINE)
     descriptor_commands = re.findall(r"^tallystick iso .*", REFERENCE, re.MULTILINE)
     for line in setup_commands + descriptor_commands:
