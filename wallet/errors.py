@@ -319,15 +319,15 @@ HINTS = {
     RejectReason.LIMIT_EXCEEDED: "`tallystick account limits` shows what can still be sent. The "
     "id is used up, so send a smaller or later payment with a new id.",
     RejectReason.ENDORSEMENT_MISSING: "Write the transaction with --approvals FILE. The limit "
-    "author or cosigner then runs `tallystick approval endorse FILE` before it is sent. From "
-    "protocol level 7, a reviewer needs a cosigner even if two of its keys sign. From "
-    "level 8, a second key or a reviewer that one person has added counts only after 7 days.",
-    RejectReason.SECOND_PERSON: "From protocol level 8, a reviewer whom one key of the root "
+    "author or cosigner then runs `tallystick approval endorse FILE` before it is sent. A "
+    "reviewer needs a cosigner even if two of its keys sign. "
+    "A second key or a reviewer that one person has added counts only after 7 days.",
+    RejectReason.SECOND_PERSON: "A reviewer whom one key of the root "
     "account has appointed or given new keys can count as that account for 7 days.",
     RejectReason.SECOND_APPROVAL_NEEDED: "Nothing has changed yet. Another reviewer must run the "
     "same command with their own account and key.",
     RejectReason.ALREADY_LINKED: "No account was linked. Check the customer number and key. "
-    "`tallystick controls show ACCOUNT` shows an account's customer. From protocol level 9, "
+    "`tallystick controls show ACCOUNT` shows an account's customer. "
     "`tallystick controls unlink` undoes a link.",
     RejectReason.NO_CUSTOMER: "Link the account with `tallystick controls link`, or omit "
     "--customer.",

@@ -46,4 +46,4 @@ def format_replay_lines(document: dict[str, Any]) -> Iterator[str]:
     if not replay["payments"]:
         yield "  a bank's token reads only its own accounts; a regulator's token reads all"
     if replay["omits_r28"]:
-        yield "  not replayed: the fraud score rule of protocol level 3 (R28)"
+        yield "  not replayed: the fraud score rule R28"

@@ -171,7 +171,7 @@ def lift(
     Lifting a `block` restriction releases the blocked amounts in all assets. To release only one
     asset, lower its blocked amount with `controls block` instead.
 
-    Under dual approval, from protocol level 9, two reviewers run this command within 24 hours.
+    Under dual approval, two reviewers run this command within 24 hours.
     """
     if unknown_names := set(only or ()) - FLAGS_BY_COMMAND.keys():
         raise typer.BadParameter(
@@ -296,7 +296,7 @@ def link(
     """Link accounts to a customer, so that limits and restrictions cover them together.
 
     Under dual approval, two reviewers run this command if it involves a restricted customer, a
-    reviewer or a role holder. Below protocol level 9, one is enough and the link is permanent.
+    reviewer or a role holder.
     """
     by_number = number is not None and customer_key is not None and same_as is None
     by_account = number is None and customer_key is None and same_as is not None

@@ -47,8 +47,6 @@ from tallystick.wallet.reads.protocol_level import NetworkLevel, NodeLevel
 
 app = command_group("Show and upgrade the network's protocol level.")
 
-FIRST_RELEASE_WITH_VERSION = "0.2.0"
-"""The first release whose nodes report their version."""
 
 Level = Annotated[
     int | None, typer.Argument(min=2, max=65_535, help="The next protocol level, such as 2.")
@@ -337,7 +335,7 @@ def _describe_fault_tolerance(tolerated: int) -> str:
 def _format_release(node: NodeLevel) -> str:
     if node.error is not None:
         return "no answer" if node.error.code == "UNREACHABLE" else "no access"
-    return node.release or f"before {FIRST_RELEASE_WITH_VERSION}"
+    return node.release
 
 
 def _format_role(node: NodeLevel) -> str:

@@ -21,7 +21,7 @@ from tallystick.wallet.core.change_description import (
 )
 from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 from tallystick.wallet.core.tx_builder import Terms
-from tallystick.wallet.errors import Denied, NotFound
+from tallystick.wallet.errors import Denied
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -59,7 +59,7 @@ def changes(
         }
         change_list = await wallet.books.changes({**filters}, limit)
         rule_changes = []
-        with suppress(Denied, NotFound):  # a customer's token, or an older books service
+        with suppress(Denied):  # a customer's token
             rule_changes = await wallet.books.control_history.fetch_rule_changes(filters, limit)
         return change_list, rule_changes, wallet.terms
 

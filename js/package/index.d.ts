@@ -45,7 +45,7 @@ export interface Interim extends Omit<Outcome, "status" | "final" | "paid" | "re
   reserved: boolean;
 }
 
-/** Options of a payment that may be held for manual review. This requires protocol level 3. */
+/** Options of a payment that may be held for manual review. */
 export interface HoldOptions {
   mayWait: boolean;
   id?: string | null;
@@ -89,9 +89,9 @@ export interface Approval {
   state: "waiting" | "approved" | "pending" | "closing" | "settled" | "rejected" | "declined" | "expired" | "outdated" | "superseded";
   /** True until the approval has a result. */
   open: boolean;
-  /** The payer, and the id for `outcomeOf`. Null from a books service before 0.4. */
-  account: string | null;
-  paymentId: string | null;
+  /** The payer, and the id for `outcomeOf`. */
+  account: string;
+  paymentId: string;
   reference: string | null;
   /** The batch of the payments that came in the same file. */
   batch: string | null;

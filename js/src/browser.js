@@ -9,7 +9,7 @@ export { Refused } from "./refused.js";
 export { verifyPaymentProof as verdictOf } from "./verdict.js";
 
 const RESPONSE_TIMEOUT_MS = 30_000;
-/** States the level in a CORS-safelisted header. Earlier releases would fail the preflight for any new header. */
+/** States the level in a CORS-safelisted header, which a server need not allow in its preflight response. */
 const ACCEPT_HEADER = `*/*; tallystick-level=${CLIENT_LEVEL}`;
 
 /**

@@ -14,8 +14,6 @@ import { OutcomeUnknown } from "./unknown.js";
 const CACHE_TTL_MS = 60_000;
 /** How long to retry while nodes are catching up, and the interval between retries. */
 const [RETRY_TIMEOUT_MS, RETRY_INTERVAL_MS] = [15_000, 500];
-/** The result for a node whose release does not have the endpoint. */
-const TOO_OLD = "too old";
 const ACCESS_DENIED_CODES = ["UNAUTHENTICATED", "FORBIDDEN"];
 
 /** Returns a canonical string for a key set and threshold, for comparing responses. */
@@ -70,8 +68,8 @@ export class RootKeys {
         errors.push(error);
         throw error;
       });
-      responses.push(keySet === TOO_OLD ? keySet : formatKeySet(keySet) + (bank.keys ? "" : ` ${keySet.name}`));
-      if (keySet === TOO_OLD || responses.filter((response) => response === responses.at(-1)).length < this.needed)
+      responses.push(formatKeySet(keySet) + (bank.keys ? "" : ` ${keySet.name}`));
+      if (responses.filter((response) => response === responses.at(-1)).length < this.needed)
         throw new Error("not enough matching responses yet");
       return keySet;
     };
@@ -79,17 +77,9 @@ export class RootKeys {
       () => null,
     );
     if (keySet !== null) return keySet;
-    const missingCount = responses.length + errors.filter(({ code }) => code === "BAD_REQUEST").length;
-    if (!bank.keys && responses.every((response) => response === TOO_OLD) && missingCount >= this.needed)
+    const missingCount = errors.filter(({ code }) => code === "BAD_REQUEST").length;
+    if (!bank.keys && responses.length === 0 && missingCount >= this.needed)
       throw new Refused("BAD_FIELD", `the payee credential (badge) names bank ${bank.id}, which is not on this network`);
-    // Nodes of an older release cannot report keys. Fall back to the genesis keys, unless any node
-    // reports different ones.
-    if (
-      bank.isFounder &&
-      responses.length >= this.needed &&
-      responses.every((response) => response === TOO_OLD || response === formatKeySet(bank))
-    )
-      return bank;
     const denials = errors.filter((error) => error instanceof Refused && ACCESS_DENIED_CODES.includes(error.code));
     if (denials.length >= this.needed) throw denials[0];
     if (errors.some(({ code }) => code === "NOT_READY") && Date.now() < deadlineMs) {
@@ -106,7 +96,6 @@ export class RootKeys {
 /** Fetches a bank's keys from one node. */
 async function fetchBankKeys(node, bank) {
   const { status, bytes } = await node("GET", `/v1/banks/${bank.id}/keys`, null);
-  if (status === 404) return TOO_OLD;
   const body = parseJson(bytes);
   if (status !== 200 || !(body.get("threshold") >= 1))
     throw new Refused(String(body.get("code")), String(body.get("detail") ?? `HTTP ${status}`));

@@ -7,6 +7,7 @@ import { encodeTransaction, parseProof } from "./document.js";
 import { gatherResponses, hedgeRequests } from "./gather.js";
 import { parseJson, stringifyJson } from "./json.js";
 import { getPaidLegs, isAuthorization } from "./legs.js";
+import { LevelGuard } from "./level_guard.js";
 import { Refused } from "./refused.js";
 import { getStartEpoch } from "./trust.js";
 import { OutcomeUnknown } from "./unknown.js";
@@ -27,28 +28,29 @@ const [UNUSED, PRUNED, USED, NO_RESPONSE] = ["never", "pruned", "used", "silent"
 /** The pauses before each further round over overloaded nodes. */
 const OVERLOAD_DELAYS_MS = [250, 500, 1_000];
 
-/** Posts one transaction. A node of an earlier release refuses a credential, so it gets none. */
-async function postTransaction(node, raw, payeeCredential) {
-  const fields = { transactions: [raw], wait: "final" };
-  if (payeeCredential !== null) {
-    const response = await node("POST", "/v1/transactions", JSON.stringify({ ...fields, payee_credentials: [payeeCredential] }));
-    if (response.status !== 400 || !new TextDecoder().decode(response.bytes).includes("payee_credentials")) return response;
-  }
-  return node("POST", "/v1/transactions", JSON.stringify(fields));
+/** Posts one transaction, with its payee credential unless that is null. */
+function postTransaction(node, raw, payeeCredential) {
+  const credentials = payeeCredential === null ? {} : { payee_credentials: [payeeCredential] };
+  return node("POST", "/v1/transactions", JSON.stringify({ transactions: [raw], wait: "final", ...credentials }));
 }
 
 export class ServerClient {
+  #levelGuard;
+
   /** `needed`: how many nodes must agree where there is no proof. */
   constructor({ network, nodes, books, account, needed, onTrustChange = null }) {
     Object.assign(this, { network, nodes, books, account, needed, onTrustChange });
+    this.#levelGuard = new LevelGuard(nodes, needed);
   }
 
   /**
    * Submits the same bytes to one node after another until one returns the receipt. Throws
-   * `Refused` only if f+1 nodes refuse them and no node may have accepted them. While nodes are
-   * overloaded, they are all tried again a few times. `payeeCredential` is text or null.
+   * `Refused` only if the network's protocol level is too low, or if f+1 nodes refuse them and no
+   * node may have accepted them. While nodes are overloaded, they are all tried again a few times.
+   * `payeeCredential` is text or null.
    */
   async submit(raw, transaction, digest, payeeCredential = null) {
+    await this.#levelGuard.check(transaction);
     let lastErrorMessage = "too few nodes responded";
     let refusals = [];
     let mayBeAccepted = false;

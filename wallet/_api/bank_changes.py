@@ -149,8 +149,7 @@ class BankChangesMixin(SubmissionMixin):
             The unsigned transaction.
 
         Raises:
-            NotSent: An argument is invalid, neither `issuer` nor `supply_cap` is given, or the
-                network's protocol level is too low.
+            NotSent: An argument is invalid, or neither `issuer` nor `supply_cap` is given.
             Unreachable: No node responded.
         """
         if issuer is None and supply_cap is None:

@@ -18,7 +18,7 @@ from tallystick.wallet.core.bank_changes import (
     list_bank_entries,
 )
 from tallystick.wallet.core.outcomes import Outcome, Rejected
-from tallystick.wallet.errors import NotAccepted, NotSent, WalletError
+from tallystick.wallet.errors import NotSent, WalletError
 
 EXPLANATION_TIMEOUT_S: Final = 10.0
 """How long the search for the cause of a decline may delay the report of a final outcome."""
@@ -123,13 +123,11 @@ class BankStandingMixin(QueriesMixin):
         return None
 
     async def _list_banks(self) -> tuple[BankEntry, ...]:
-        return list_bank_entries(
-            self.network.genesis, await self._fetch_record_if_supported("banks")
-        )
+        return list_bank_entries(self.network.genesis, (await self._fetch_record("banks")).value)
 
     async def _fetch_standing(self, entry: BankEntry) -> BankStanding:
         bank_id = ParticipantId(entry.id)
-        recovery = decode_recovery(await self._fetch_record_if_supported(f"recovery/{bank_id}"))
+        recovery = decode_recovery((await self._fetch_record(f"recovery/{bank_id}")).value)
         time_ms = self.checker.time_ms
         endorser = recovery.get_endorser(time_ms)
         pending = recovery.get_pending_endorser(time_ms)
@@ -149,12 +147,3 @@ class BankStandingMixin(QueriesMixin):
             endorser_changes_ms=None if pending is None else pending.replaces_from_ms,
             recovered_ms=recovery.recovered_ms or None,
         )
-
-    async def _fetch_record_if_supported(self, name: str) -> bytes | None:
-        """Return a record's value, or None if it does not exist or the nodes predate it."""
-        try:
-            return (await self._fetch_record(name)).value
-        except NotAccepted as error:
-            if error.reason is not RejectReason.BAD_REQUEST:
-                raise
-            return None

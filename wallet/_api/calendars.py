@@ -1,4 +1,4 @@
-"""`Wallet` methods that read and set an asset's business days (protocol level 6).
+"""`Wallet` methods that read and set an asset's business days.
 
 `core.calendar_plan` generates the days from local opening hours.
 """

@@ -112,7 +112,7 @@ class ControlsMixin(GovernanceMixin):
     ) -> Outcome:
         """Lift a restriction, or only some of its flags. Other restrictions remain in effect.
 
-        From protocol level 9, a bank with dual approval needs two reviewers to make this call. The
+        A bank with dual approval needs two reviewers to make this call. The
         first gets `Rejected` with SECOND_APPROVAL_NEEDED, which counts as their approval for 24
         hours. The same applies to lowering a blocked amount with `restrict`.
 
@@ -200,7 +200,7 @@ class ControlsMixin(GovernanceMixin):
         """Remove an account from its customer. Two reviewers must make this call, as for `lift`.
 
         The customer's restrictions no longer apply to the account. The customer's earlier payments
-        still count towards the limits of both. This requires protocol level 9.
+        still count towards the limits of both.
 
         Args:
             holder: The account that was linked by mistake.

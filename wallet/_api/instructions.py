@@ -2,7 +2,7 @@
 
     await wallet.pay_split({seller: "90.00", platform: "10.00"}, "USD", id="order-7")
 
-`core.instruction_builder` builds the transactions. They require protocol level 5.
+`core.instruction_builder` builds the transactions.
 """
 
 import asyncio

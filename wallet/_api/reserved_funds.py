@@ -1,4 +1,4 @@
-"""`Wallet` methods with which the freeze authority reaches reserved funds (protocol level 7).
+"""`Wallet` methods with which the freeze authority reaches reserved funds.
 
     for payment in await authority.reserved_payments(account):
         await authority.recall(payment)

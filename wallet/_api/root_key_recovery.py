@@ -204,8 +204,6 @@ class RootKeyRecoveryMixin(BankChangesMixin):
     ) -> Outcome:
         """Replace a bank's root keys with the proposed keys. The governor must sign.
 
-        Below protocol level 8, the bank must call `revoke_bank_grants` before it is reinstated.
-
         Args:
             bank: The bank's name or id.
             id: The idempotency key (see `Wallet.pay`). Random by default.
@@ -249,7 +247,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
             reviewers.
 
         Raises:
-            NotSent: The bank is unknown, or the network's protocol level is too low.
+            NotSent: The bank is unknown.
             Denied: The access token does not belong to the bank or to a regulator.
             Unreachable: No node responded.
         """
@@ -286,7 +284,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
             result is None if there was nothing to revoke.
 
         Raises:
-            NotSent: The bank is unknown, or the network's protocol level is too low.
+            NotSent: The bank is unknown.
             Denied: The access token does not belong to the bank.
             NotAccepted: The validators refused to include a transaction in a block.
             OutcomeUnknown: A transaction may still settle. Call the method again.

@@ -143,7 +143,7 @@ _REFUND_ADVICE: Final[Mapping[RejectReason, str]] = {
     RejectReason.CANCELLED: "Nothing was refunded. To refund after all, pass a new name.",
 }
 _STALE_ROLE: Final = (
-    "From protocol level 8, this also happens if the new holder has other keys than [[role]] "
+    "This also happens if the new holder has other keys than [[role]] "
     "names, or if it names none and the holder's bank has recently replaced them. Check them with "
     "the holder, then correct or add `keys` and `threshold`."
 )

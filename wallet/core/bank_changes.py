@@ -48,8 +48,7 @@ _ACTION_DESCRIPTIONS: Final = {
     BankAction.ENDORSE_KEYS: "Endorse the proposed root keys for {bank}. This overrides the "
     "bank's objection, so the holders of these keys will control the bank.",
     BankAction.COMPLETE_RECOVERY: "Replace the root keys of {bank} with the proposed keys. Their "
-    "holders then control the bank, and the current keys stop working. Below protocol "
-    "level 8, the roles and reviewers that the current keys appointed stay until they are revoked.",
+    "holders then control the bank, and the current keys stop working.",
 }
 _REMOVE_ENDORSER: Final = (
     "Remove the endorser of {bank}. Without one, an objection cannot be overridden, even if it is "

@@ -21,7 +21,6 @@ from tallystick.network.proofs.governance_records import (
     SCORE_WITHIN_MS_MAX,
     SCORES_OFF,
     SUCCESSOR,
-    Limit,
     ScoreRule,
     latest_limits,
     role_keys_digest,
@@ -237,18 +236,16 @@ class ChangePlanner:
         for name, rule in RULE_BY_FIELD.items():
             current_limit = current_limits.get((rule, asset, tier))
             if rule == FRAUD_SCORE and SCORE_FIELDS & entry.values.keys():
-                limit_minor = self._parse_score_limit(entry, current_limit)
+                # A limit row replaces rule R28, which a ledger may have from protocol level 3.
+                if current_limit is None or current_limit.limit_minor == SCORES_OFF:
+                    continue
+                limit_minor = SCORES_OFF
             elif name in entry.values:
                 limit_minor = self._parse_amount_field(entry, name, asset, minimum_minor=0)
             else:
                 continue
-            if limit_minor is not None:
-                replaced_digest = setting_digest(current_limit)
-                yield entry, NewLimit(rule, asset, tier, limit_minor, from_height, replaced_digest)
-
-    def _parse_score_limit(self, entry: Entry, current: Limit | None) -> int | None:
-        """Return the new value of rule R28, or None to leave the rule as it is."""
-        return encode_score_rule(entry, None if current is None else current.limit_minor)
+            replaced_digest = setting_digest(current_limit)
+            yield entry, NewLimit(rule, asset, tier, limit_minor, from_height, replaced_digest)
 
     def _parse_known_asset(self, entry: Entry) -> str:
         asset = entry.values["asset"].upper()

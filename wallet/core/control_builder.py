@@ -1,4 +1,4 @@
-"""Builds the transactions of protocol level 4: policy changes, customer links, restrictions,
+"""Builds the transactions of the AML controls: policy changes, customer links, restrictions,
 seizures and endorsements.
 
 The ledger enforces who may send each of them. `tx_builder` handles amounts and common fields.
@@ -41,7 +41,7 @@ T = TypeVar("T", ChangePolicy, LinkCustomer, Restrict, Seize)
 CUSTOMER_KEY_BYTES: Final = 32
 
 DELEGATED_ROLES: Final = (ACCOUNT_OPENER, CREDENTIAL_SIGNER, ISSUER)
-"""The bank roles of protocol level 7, each of which has one of the root account's rights."""
+"""The bank roles that each have one of the root account's rights."""
 BANK_ROLES: Final = (ATTESTER, LIMIT_AUTHOR, SETTLEMENT_ACCOUNT, *DELEGATED_ROLES)
 
 NO_FLAGS: Final = RestrictionFlag(0)

@@ -1,4 +1,4 @@
-"""Builds the transactions of protocol level 5: instructions, their resolutions, and redemptions.
+"""Builds instructions, their resolutions, and redemptions.
 
 `tx_builder` handles amounts and common fields. The ledger checks funds, limits and permissions.
 """

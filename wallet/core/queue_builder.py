@@ -1,4 +1,4 @@
-"""Builds the transactions of protocol level 6: queue management, calendars and extensions.
+"""Builds the transactions for queue management, calendars and extensions.
 
 A queued payment itself is an instruction, which `instruction_builder` builds.
 """

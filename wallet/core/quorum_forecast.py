@@ -187,7 +187,7 @@ def _find_obstacle(
     if node.contact == "maintenance":
         return Obstacle("is downloading a snapshot or being repaired")
     if node.report is None:
-        return Obstacle("sent no report: it runs 0.3.0 or earlier, or cannot be dialled", False)
+        return Obstacle("sent no report: it cannot be dialled", False)
     report = node.report
     if report.halted:
         return Obstacle("has halted")

@@ -1,4 +1,4 @@
-"""Reads the keys that a `[[role]]` table names for its holder, from protocol level 8."""
+"""Reads the keys that a `[[role]]` table names for its holder."""
 
 import re
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Builds limit rows and bank roles from a change file, from protocol level 4.
+"""Builds limit rows and bank roles from a change file.
 
     [[rule]]
     asset = "EUR"
@@ -26,8 +26,6 @@ from tallystick.network.proofs.aml_findings import DECISIONS, Unit
 from tallystick.network.proofs.control_records import limit_set_digest
 from tallystick.network.proofs.governance_records import (
     SCORE_WITHIN_MS_MAX,
-    SCORES_OFF,
-    Limit,
     ScoreRule,
     latest_limits,
     setting_digest,
@@ -136,9 +134,6 @@ class RulePlanner(ChangePlanner):
         check_no_duplicates([(entry, f"role {new_role.role}") for entry, new_role in assignments])
         new_roles = [new_role for _, new_role in assignments]
         return tuple(sorted(new_roles, key=lambda new_role: new_role.role))
-
-    def _parse_score_limit(self, entry: Entry, before: Limit | None) -> int | None:
-        return None if before is None or before.limit_minor == SCORES_OFF else SCORES_OFF
 
     def _iter_set_keys(self, entry: Entry) -> Iterator[SetKey]:
         values = entry.values

@@ -343,8 +343,6 @@ def build_change(
     """Build an unsigned transaction that changes limits, tiers, assets or roles. `account` must
     hold the required role.
     """
-    if valid_for_ms is None:
-        valid_for_ms = _conservative_validity_ms(terms)
     envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
     draft = Change(*envelope, parts.limits, parts.tiers, parts.assets, parts.roles)
     return _check_fields(validate_encoding(draft))
@@ -371,8 +369,6 @@ def build_protocol_upgrade(
             f"level {ready.level}"
         )
         raise Refused(RejectReason.TOO_FEW_READY, detail)
-    if valid_for_ms is None:
-        valid_for_ms = _conservative_validity_ms(terms)
     envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
     draft = RaiseLevel(*envelope, ready.level, ready.meaning, ready.ready)
     # The upgrade must not outlive the readiness signatures.
@@ -511,15 +507,6 @@ def build_envelope(
         raise bad_field_error(f"payload_root must be 32 bytes, got {len(payload_root)}")
     until_ms = _compute_deadline_ms(terms, now_ms, valid_for_ms)
     return terms.chain, terms.lane, account, id_, until_ms, payload_root
-
-
-def _conservative_validity_ms(terms: Terms) -> int:
-    """Return the default validity period for transaction types added by a protocol upgrade.
-
-    It is at most half the network's maximum, because 0.2.0 nodes check it against the last block's
-    time, which may be several seconds old.
-    """
-    return min(VALID_FOR_MS, terms.max_validity_ms // 2)
 
 
 def compute_default_validity_ms(terms: Terms) -> int:

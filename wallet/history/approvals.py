@@ -20,7 +20,6 @@ from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
-from tallystick.network.wire.refusal_details import parse_refused_field
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.approval_terms import BATCH_MAX, Approvable, read_paid_request
 from tallystick.wallet.errors import (
@@ -207,12 +206,7 @@ class ApprovalsClient:
         if payment is not None:
             query |= {"account": payment[0].hex(), "payment_id": payment[1].hex()}
         for _ in range(limit):
-            try:
-                page = await self._request(f"/v1/approvals?{urlencode(query)}", _ApprovalPage)
-            except NotAccepted:
-                if not grouped or payment is not None:
-                    raise
-                return await self.fetch_approvals(ended, limit)  # an earlier release has no batches
+            page = await self._request(f"/v1/approvals?{urlencode(query)}", _ApprovalPage)
             approvals += map(self._verify_approval, page.approvals)
             if page.next is None or len(approvals) >= limit:
                 break
@@ -231,13 +225,7 @@ class ApprovalsClient:
         body = {"transaction": raw.hex(), "payee_credential": payee_credential}
         if request:
             body["payment_request"] = request
-        try:
-            response = await self._request("/v1/approvals", _ApprovalResponse, body)
-        except NotAccepted as error:
-            if not request or parse_refused_field(error.detail) != "payment_request":
-                raise
-            return await self.prepare(raw, payee_credential)  # an earlier release lacks the field
-        return self._verify_approval(response)
+        return self._verify_approval(await self._request("/v1/approvals", _ApprovalResponse, body))
 
     async def post_signature_or_decline(
         self, id_: str, step: str, body: Mapping[str, str]

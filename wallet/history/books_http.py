@@ -29,7 +29,6 @@ from tallystick.wallet.errors import (
     WalletError,
 )
 from tallystick.wallet.history.business_closes import fetch_early_closes
-from tallystick.wallet.history.cursors import parse_numbered_cursor
 from tallystick.wallet.history.entries import (
     OPEN_STATUSES,
     STATUSES,
@@ -46,7 +45,6 @@ from tallystick.wallet.history.entries import (
     StatementResponse,
     StatusAnswer,
     build_statement,
-    entry_sort_key,
     line_to_entry,
     parse_position,
 )
@@ -143,22 +141,12 @@ class BooksQueries:
         entries: list[Entry] = []
         cursor_param = "before" if newest_first else "after"
         query = {**filters, "order": "newest" if newest_first else "oldest"}
-        # Request whole positions, which is all that an earlier books service accepts.
-        after = parse_numbered_cursor(filters.get("after"))
-        before = parse_numbered_cursor(filters.get("before"))
-        if after:
-            query["after"] = after.previous_position
-        if before:
-            query["before"] = before.next_position
         while len(entries) < limit:
             query["limit"] = min(PAGE_MAX, limit - len(entries))
             page = await self._get_json(
                 f"/v1/accounts/{account.hex()}/history", query, HistoryPageResponse
             )
-            async for entry in self._iter_entries(account, page.lines, receipts):
-                sort_key = entry_sort_key(entry)
-                if (after is None or sort_key > after) and (before is None or sort_key < before):
-                    entries.append(entry)
+            entries += [entry async for entry in self._iter_entries(account, page.lines, receipts)]
             self.known_ms = page.as_of.time_ms
             if page.next is None:
                 break

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Self
 from urllib.parse import urlencode
 
 from tallystick.network.wire.ids import AccountId
-from tallystick.wallet.history.cursors import Cursor, parse_cursor, stream_start_position
+from tallystick.wallet.history.cursors import Cursor, parse_cursor
 from tallystick.wallet.history.entries import STATUSES, Entry, entry_sort_key, line_to_entry
 from tallystick.wallet.history.receipt_checks import (
     log_unverifiable_entry,
@@ -125,7 +125,7 @@ async def stream_incoming(
     path = stream_path(account) + (f"?{query_string}" if query_string else "")
     last_position = Cursor(-1, -1, 0) if after is None else parse_cursor(after)
     last_logged_position = None
-    async with aclosing(stream.stream_lines(path, stream_start_position(after))) as lines:
+    async with aclosing(stream.stream_lines(path, after)) as lines:
         async for line in lines:
             entry = line_to_entry(line)
             if entry.status in STATUSES and not _is_received_in_asset(entry, asset):

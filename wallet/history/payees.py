@@ -191,9 +191,12 @@ class Payees:
             Denied: The access token is invalid or does not permit this request.
             Unreachable: The books service did not respond.
         """
-        body = {"payees": list(payees), "replace": replace, "check": check}
-        if additional:  # earlier books services do not know the field
-            body["additional"] = True
+        body = {
+            "payees": list(payees),
+            "replace": replace,
+            "check": check,
+            "additional": additional,
+        }
         return await self._request("POST", "/v1/payees", body, AddedPayees)
 
     async def remove(self, id_: str) -> None:

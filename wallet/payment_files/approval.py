@@ -9,8 +9,6 @@ A file that is listed or was declined stays with the approvers, even if one key 
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
-from contextlib import suppress
-from itertools import product
 
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -23,7 +21,6 @@ from tallystick.wallet.errors import (
     DecisionUnknown,
     Denied,
     NotAccepted,
-    NotFound,
     OutcomeUnknown,
     Unreachable,
     WalletError,
@@ -40,9 +37,6 @@ from tallystick.wallet.payment_files.lines import (
     build_transfer,
 )
 from tallystick.wallet.payment_files.network_lookup import sample_former_ids
-
-_UNSUPPORTED_REASONS = RejectReason.BAD_REQUEST, RejectReason.BAD_FIELD, RejectReason.FORBIDDEN
-"""The books service predates the approval of files, or the token cannot use approvals."""
 
 
 async def request_approvals(
@@ -105,17 +99,11 @@ async def _is_with_approvers(wallet: Wallet, account: AccountId, lines: Sequence
     """Return whether any line is in a file that is listed or was declined."""
     ids = [line.id for line in lines] + [former.id for _, former in sample_former_ids(lines, ())]
     try:
-        with suppress(NotFound):
-            return await wallet._approvals.has_file_approval(account, ids)
-        # The books service of an earlier release looks up one id at a time.
-        for id_, ended in product({lines[0].id, lines[-1].id}, (False, True)):
-            for latest in await wallet.list_approvals(ended=ended, limit=1, payment=(account, id_)):
-                if latest.file_name and latest.state in ("waiting", "approved", "declined"):
-                    return True
-    except (NotFound, NotAccepted, Denied) as error:
-        if not isinstance(error, NotFound) and error.reason not in _UNSUPPORTED_REASONS:
+        return await wallet._approvals.has_file_approval(account, ids)
+    except Denied as error:
+        if error.reason is not RejectReason.FORBIDDEN:
             raise
-    return False
+        return False  # the token cannot use approvals
 
 
 async def _prepare(

@@ -124,7 +124,7 @@ async def query_validators(
 ) -> ReturnedAmount | None:
     """Have f+1 validators confirm a payment, and return how much of it was returned.
 
-    Returns None if they run an earlier release, or if their ids are incomplete and none objects.
+    Returns None if their ids are incomplete and none objects.
     Raises `Unreachable` if too few agree in time.
     """
     query, timeouts = _build_query(wallet, payment, min_height), wallet.endpoints.patience
@@ -137,7 +137,7 @@ async def query_validators(
             return ReturnedAmount(statement.settled_minor, statement.pending_minor)
         doubts = [item.missing for item in lookup.statements if item != ReturnStatement()]
         lacks_ids = set(doubts) == {"ids"} and len(doubts) > wallet.checker.members.faults
-        if lookup.is_unsupported or lacks_ids:
+        if lacks_ids:
             return None
         missing = {statement.missing for statement in lookup.statements if statement.missing}
         if "amount" in missing and not query.amounts:
@@ -149,7 +149,7 @@ async def query_validators(
             cause = "; ".join(_CAUSES[name] for name in sorted(missing)) or lookup.last_failure
             raise Unreachable(
                 "No refund was sent, because too few validators say whether the payment was "
-                f"returned ({cause or 'the others are unreachable or run an earlier release'}).",
+                f"returned ({cause or 'the others are unreachable'}).",
                 hint="Repeat the call later. If it still fails, ask your bank.",
             )
         await asyncio.sleep(pause_s)

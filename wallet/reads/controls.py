@@ -15,7 +15,6 @@ from tallystick.network.wire.transactions import AssetCode
 from tallystick.network.wire.transactions.controls import Quantity
 from tallystick.wallet.core.account_limits import ReportedUsage, RuleUsage
 from tallystick.wallet.core.tx_builder import Terms
-from tallystick.wallet.errors import NotFound
 from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.transport.endpoints import Endpoint, HttpAnswer
 from tallystick.wallet.transport.responses import error_from_http_response, read_json
@@ -104,16 +103,13 @@ async def read_controls(reader: Reader, checker: Checker, account: AccountId) ->
 async def read_usage(reader: Reader, terms: Terms, account: AccountId) -> ReportedUsage:
     """Return the limit rows and deferred amounts that one node reports, without proof.
 
-    A proof would reveal the hidden rows. Nodes of an earlier release have no rows to report.
+    A proof would reveal the hidden rows.
     """
-    try:
-        limits = await reader.fetch_newest(
-            f"/v1/accounts/{account.hex()}/limits",
-            lambda _, response: read_json(response, _LimitsResponse),
-            lambda limits: limits.height,
-        )
-    except NotFound:
-        return ReportedUsage()
+    limits = await reader.fetch_newest(
+        f"/v1/accounts/{account.hex()}/limits",
+        lambda _, response: read_json(response, _LimitsResponse),
+        lambda limits: limits.height,
+    )
     rules = tuple(_to_rule_usage(row, terms) for row in limits.limits)
     deferred_amounts = tuple((row.asset, row.hour, row.amount_minor) for row in limits.deferred)
     return ReportedUsage(rules, deferred_amounts)

@@ -11,14 +11,13 @@ from typing import Annotated
 
 import msgspec
 
-from tallystick.wallet.errors import Denied, NotFound, WalletError
+from tallystick.wallet.errors import Denied, WalletError
 from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 from tallystick.wallet.transport.responses import read_json
 
 _TimeMs = Annotated[int, msgspec.Meta(ge=0, lt=2**47)]
-_OLDER_RELEASE = "its release does not record clients for this level"
 
 
 class OutdatedClient(msgspec.Struct, frozen=True):
@@ -125,8 +124,6 @@ async def _fetch_client_report(
         return read_json(await servers.call(server, "GET", "/v1/clients"), _ClientsResponse)
     except Silent:
         return "it did not respond"
-    except NotFound:
-        return _OLDER_RELEASE
     except WalletError as error:
         return "" if is_observer and isinstance(error, Denied) else error.message
 
@@ -135,5 +132,5 @@ def _describe_gap(response: _ClientsResponse | str, level: int) -> str | None:
     if isinstance(response, str):
         return response
     if response.level_newest < level:
-        return _OLDER_RELEASE
+        return "its release does not record clients for this level"
     return None if response.complete else "it has more outdated clients than it can list"

@@ -11,9 +11,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from tallystick.network.proofs.validator_set import MemberSet
-from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.core.upgrade_readiness import ReadyAnswer, required_ready_count
-from tallystick.wallet.errors import NotAccepted, NotFound, WalletError
+from tallystick.wallet.errors import WalletError
 from tallystick.wallet.reads.node_reader import NodeStatus
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent
 from tallystick.wallet.transport.responses import StatusAnswer, read_json
@@ -35,7 +34,7 @@ class NodeLevel:
     node: int | None
     """The node's id, or None if it did not respond."""
     release: str
-    """The software version. Empty for releases before 0.2.0, which do not report it."""
+    """The software version, or an empty string if the node did not respond."""
     knows: int
     """The highest protocol level that the node supports, or 0 if it did not respond."""
     votes: bool
@@ -114,9 +113,6 @@ async def collect_readiness(
 ) -> tuple[tuple[ReadyAnswer, ...], dict[int, str]]:
     """Request a readiness signature for `level` from every validator.
 
-    Earlier releases sign only for the next level. Right after an upgrade, such a node may be one
-    block behind and still at the previous level. It gets `CATCH_UP_TIMEOUT_S` to catch up.
-
     Returns:
         The signed responses, and an error message by node id for each node that did not sign.
     """
@@ -124,12 +120,6 @@ async def collect_readiness(
     responses = await asyncio.gather(
         *(_request_readiness(endpoints, node, level) for node in nodes)
     )
-    if any(isinstance(response, ReadyAnswer) for response in responses):
-        retries = [
-            _retry_until_caught_up(endpoints, node, response, level)
-            for node, response in zip(nodes, responses, strict=True)
-        ]
-        responses = await asyncio.gather(*retries)
     failure_reasons = {
         endpoint.entry.node: response.message
         for endpoint, response in zip(nodes, responses, strict=True)
@@ -161,32 +151,6 @@ async def wait_for_lagging_nodes(endpoints: Endpoints, level: int) -> None:
             await asyncio.sleep(POLL_INTERVAL_S)
 
 
-async def _retry_until_caught_up(
-    endpoints: Endpoints, endpoint: Endpoint, response: ReadyAnswer | WalletError, level: int
-) -> ReadyAnswer | WalletError:
-    """Repeat the readiness request while the node lags, for at most `CATCH_UP_TIMEOUT_S`. Return
-    its last response.
-    """
-    deadline_s = time.monotonic() + CATCH_UP_TIMEOUT_S
-    while time.monotonic() < deadline_s and await _is_behind(endpoints, endpoint, response, level):
-        await asyncio.sleep(POLL_INTERVAL_S)
-        response = await _request_readiness(endpoints, endpoint, level)
-    return response
-
-
-async def _is_behind(
-    endpoints: Endpoints, endpoint: Endpoint, response: ReadyAnswer | WalletError, level: int
-) -> bool:
-    """Return whether a node that refused to confirm its readiness for a protocol level may only
-    need to catch up. That is the case if its software supports the level but its ledger is still at
-    a lower one.
-    """
-    if not (isinstance(response, NotAccepted) and response.reason is RejectReason.WRONG_LEVEL):
-        return False
-    status = await _fetch_status(endpoints, endpoint)
-    return status is not None and status.level < level <= status.level_newest
-
-
 async def _fetch_status(endpoints: Endpoints, endpoint: Endpoint) -> StatusAnswer | None:
     try:
         return read_json(await endpoints.call(endpoint, "GET", "/v1/status"), StatusAnswer)
@@ -203,9 +167,5 @@ async def _request_readiness(
         return read_json(response, ReadyAnswer)
     except Silent as failure:
         return WalletError(str(failure))
-    except NotFound:
-        return WalletError(
-            f"its release does not support protocol level {level}; install a newer release"
-        )
     except WalletError as error:
         return error

@@ -4,7 +4,6 @@ The ledger stores them with the account's confidential controls, so a node repor
 proof.
 """
 
-from contextlib import suppress
 from dataclasses import replace
 from decimal import Decimal
 
@@ -13,7 +12,6 @@ from msgspec import Struct
 from tallystick.network.wire.transactions import AssetCode
 from tallystick.network.wire.transactions.controls import Quantity
 from tallystick.wallet.core.tx_builder import Terms
-from tallystick.wallet.errors import NotFound
 from tallystick.wallet.reads.node_reader import Balance, Holdings, Reader
 from tallystick.wallet.transport.responses import read_json
 
@@ -35,13 +33,12 @@ async def add_reserved_funds(reader: Reader, terms: Terms, balance: Balance) -> 
     reserved_amounts: tuple[_ReservedAmount, ...] = ()
     if balance.pending:
         path = f"/v1/accounts/{balance.account.hex()}/limits"
-        with suppress(NotFound):  # Nodes of an earlier release do not track reserved funds.
-            limits = await reader.fetch_newest(
-                path,
-                lambda _, response: read_json(response, _ReservedResponse),
-                lambda result: result.height,
-            )
-            reserved_amounts = limits.reserved
+        limits = await reader.fetch_newest(
+            path,
+            lambda _, response: read_json(response, _ReservedResponse),
+            lambda result: result.height,
+        )
+        reserved_amounts = limits.reserved
     reserved = {
         item.asset: Decimal(terms.text(item.amount_minor, item.asset)) for item in reserved_amounts
     }

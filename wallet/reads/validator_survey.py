@@ -4,7 +4,7 @@ from typing import Final
 
 from tallystick.network.wire.validator_survey import ValidatorSurvey
 from tallystick.wallet.core.quorum_forecast import is_in_current_epoch, reaches_current_quorum
-from tallystick.wallet.errors import NotFound, WalletError
+from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.endpoints import Endpoints, Silent
 from tallystick.wallet.transport.responses import read_json
 
@@ -30,8 +30,6 @@ async def fetch_validator_survey(endpoints: Endpoints, engine: str) -> Validator
         except Silent as silence:
             endpoints.silent(endpoint, silence)
             failures.append(str(silence))
-        except NotFound:
-            failures.append(f"{endpoint.name}: it runs release 0.3.0 or earlier")
         except WalletError as error:
             failures.append(f"{endpoint.name}: {error.message}")
         else:

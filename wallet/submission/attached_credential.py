@@ -11,8 +11,6 @@ from typing import Final
 
 from tallystick.wallet.core.payee_credential import PayeeCredential
 
-FIELD: Final = "payee_credentials"
-"""The field of a JSON submission. A node of an earlier release names it in its 400 response."""
 _CURRENT: Final[ContextVar[str]] = ContextVar("attached_payee_credential", default="")
 
 

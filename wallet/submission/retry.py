@@ -314,20 +314,20 @@ class RetryingSubmission:
         return outcome
 
     async def _post_transaction(self, endpoint: Endpoint, attempt_s: float) -> HttpAnswer:
-        """Send the transaction. If the node refuses the payee credential, resend without it."""
         fields = {
             "transactions": [self._signed.raw.hex()],
             "wait": self._wait,
             "timeout_ms": min(ATTEMPT_MS_MAX, int(attempt_s * 1_000)),
         }
-        timeout_s = attempt_s + self._endpoints.patience.answer_s
-        post = partial(self._endpoints.exchange, endpoint, "POST", self._path, timeout_s=timeout_s)
         if self._payee_credential:
-            credentials = {attached_credential.FIELD: [self._payee_credential]}
-            response = await post(body=msgspec.json.encode(fields | credentials))
-            if response.status != 400 or attached_credential.FIELD.encode() not in response.body:
-                return response
-        return await post(body=msgspec.json.encode(fields))
+            fields["payee_credentials"] = [self._payee_credential]
+        return await self._endpoints.exchange(
+            endpoint,
+            "POST",
+            self._path,
+            body=msgspec.json.encode(fields),
+            timeout_s=attempt_s + self._endpoints.patience.answer_s,
+        )
 
     async def _handle_response(self, endpoint: Endpoint, response: HttpAnswer) -> Outcome | None:
         self._reached_any_node = True

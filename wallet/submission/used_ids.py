@@ -306,7 +306,7 @@ class UsedIds:
     ) -> ReceiptOutcome | NoOutcome:
         """Ask the books service about an id that too few validators report as unused.
 
-        Its outage stops no payment, because validators of earlier releases relay nothing.
+        Its outage stops no payment, because the listed validators have reported the id as unused.
         """
         outcome = None
         if (

@@ -234,8 +234,8 @@ class _SignedLookup(ValidatorLookup):
 class BulkLookup(_SignedLookup):
     """One round of asking the validators which of several ids were used.
 
-    Their signed statements are in `tally`. Earlier releases sign none, so `has_unused_quorum` also
-    counts the responses of the listed validators that have the full history.
+    Their signed statements are in `tally`. A node that cannot sign returns none, so
+    `has_unused_quorum` also counts the responses of the listed validators with the full history.
     """
 
     def __init__(
@@ -294,7 +294,7 @@ class BulkLookup(_SignedLookup):
 
     def _handle_response(self, http_response: HttpAnswer) -> None:
         if 400 <= http_response.status < 500 and http_response.status != 429:
-            return  # an older release lacks the route, or the token may not use it
+            return  # for example, the token may not use the route
         response = read_json(http_response, UsedIdsResponse)
         try:
             self._count_statements(
@@ -324,7 +324,6 @@ class ReturnsLookup(_SignedLookup):
         super().__init__(endpoints, checker, AccountId(query.leg.creditor), PaymentId(query.id))
         self._query = RETURN_QUERY.encode(query)
         self._statements: dict[int, dict[int, ReturnStatement]] = {}
-        self._outdated_keys: set[bytes] = set()
 
     @property
     def statements(self) -> list[ReturnStatement]:
@@ -342,21 +341,13 @@ class ReturnsLookup(_SignedLookup):
     def is_done(self) -> bool:
         return self.agreed is not None
 
-    @property
-    def is_unsupported(self) -> bool:
-        """Whether f+1 validators run a release without this query."""
-        return self._quorum.is_reached(self._outdated_keys)
-
     async def _send_request(self, endpoint: Endpoint) -> HttpAnswer:
         body = msgspec.json.encode({"query": self._query.hex()})
         return await self._post_query(endpoint, f"/v1/accounts/{self._account.hex()}/returns", body)
 
     def _handle_response(self, response: HttpAnswer) -> None:
-        if response.status == 404:
-            self._outdated_keys.add(response.key)
-        else:
-            statements = read_json(response, _ReturnsResponse).statements
-            self._count_statements(response, statements, self._query, self._add_statement)
+        statements = read_json(response, _ReturnsResponse).statements
+        self._count_statements(response, statements, self._query, self._add_statement)
 
     def _add_statement(self, signed: SignedResponse, members: MemberSet) -> None:
         statement = RETURN_STATEMENT.decode(signed.payload)

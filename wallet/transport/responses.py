@@ -153,11 +153,11 @@ class StatusAnswer(Struct, frozen=True):
     peers_up: tuple[int, ...]
     halted: Text | None
     ready: bool
-    release: Text = ""
-    """The software version. Releases before 0.2.0 omit this field and the next two."""
-    level: int = 1
+    release: Text
+    """The software version."""
+    level: int
     """The ledger's current protocol level."""
-    level_newest: int = 1
+    level_newest: int
     """The highest protocol level that the node's release supports."""
     members: tuple[ReportedValidator, ...] = ()
 

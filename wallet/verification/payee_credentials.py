@@ -3,8 +3,7 @@ validators: those of its root account and of its credential signer.
 
 They also report the name of a bank that was admitted after genesis.
 
-The keys are cached briefly. If the nodes are too old to report keys, the genesis keys are used.
-`core.payee_credential` defines the credential itself.
+The keys are cached briefly. `core.payee_credential` defines the credential itself.
 """
 
 import asyncio
@@ -184,7 +183,6 @@ class _RootKeyQuery:
         """The nodes by reported keys and, for a bank that is not known yet, by reported name."""
         self._is_known = bank in checker.banks
         self._nodes_without_bank: set[bytes] = set()
-        self._outdated_nodes: set[bytes] = set()
         self._denials: dict[bytes, Denied] = {}
         self.failure_reason = "their responses differ"
 
@@ -208,22 +206,9 @@ class _RootKeyQuery:
                 task.cancel()
         if self._quorum.is_reached(self._denials.keys()):
             raise next(iter(self._denials.values()))
-        bank = self._checker.banks.get(self._bank)
-        if bank is None or not bank.is_founder:
-            nodes_without_bank = self._nodes_without_bank | self._outdated_nodes
-            if not self._nodes_by_keys and self._quorum.is_reached(nodes_without_bank):
-                get_issuing_bank(self._checker.banks, self._bank)  # raises for an unknown bank
-            return None
-        # Older releases cannot report keys. Fall back to the genesis keys, unless any node reports
-        # different ones.
-        genesis_report = RootKeys.from_participant(bank), ""
-        agreeing_nodes = self._outdated_nodes | self._nodes_by_keys.get(genesis_report, set())
-        is_unchanged = self._nodes_by_keys.keys() <= {genesis_report}
-        return (
-            RootKeys.from_participant(bank)
-            if is_unchanged and self._quorum.is_reached(agreeing_nodes)
-            else None
-        )
+        if not self._nodes_by_keys and self._quorum.is_reached(self._nodes_without_bank):
+            get_issuing_bank(self._checker.banks, self._bank)  # raises for an unknown bank
+        return None
 
     def _add_to_directory(self, name: str) -> None:
         banks = self._checker.banks
@@ -240,9 +225,6 @@ class _RootKeyQuery:
         except Silent as no_response:
             self._endpoints.silent(endpoint, no_response)
             self.failure_reason = str(no_response)
-            return
-        if response.status == 404:
-            self._outdated_nodes.add(response.key)
             return
         if response.status == 400:
             self._nodes_without_bank.add(response.key)

@@ -21,18 +21,15 @@ _AccountHex = Annotated[str, Meta(pattern=r"^[0-9a-f]{40}\Z")]
 
 
 class _BankResponse(Struct, frozen=True):
-    settlement_account: _AccountHex | None = None
-    """The root account if the role is vacant. Nodes of earlier releases omit the field."""
-    issuer_account: _AccountHex | None = None
+    settlement_account: _AccountHex
+    """The root account if the role is vacant."""
+    issuer_account: _AccountHex
 
 
 async def fetch_settlement_account(
     endpoints: Endpoints, checker: Checker, bank: int, timeout_s: float
-) -> AccountId | None:
+) -> AccountId:
     """Return a bank's settlement account, or its root account if it has assigned none.
-
-    Returns:
-        The account, or None if the validators run a release that does not report it.
 
     Raises:
         Denied: f+1 validators rejected the token.
@@ -47,11 +44,11 @@ async def fetch_role_account(
     bank: int,
     role: Literal["settlement", "issuer"],
     timeout_s: float,
-) -> AccountId | None:
+) -> AccountId:
     """Like `fetch_settlement_account`, for either role."""
     quorum = ResponseQuorum(checker, endpoints)
     deadline_s = time.monotonic() + timeout_s
-    nodes_by_account: defaultdict[str | None, set[bytes]] = defaultdict(set)
+    nodes_by_account: defaultdict[str, set[bytes]] = defaultdict(set)
     denials: dict[bytes, Denied] = {}
 
     async def query_node(endpoint: Endpoint) -> None:
@@ -76,13 +73,11 @@ async def fetch_role_account(
             for query in asyncio.as_completed(queries):
                 await query
                 for account, nodes in nodes_by_account.items():
-                    if account is not None and quorum.is_reached(nodes):
+                    if quorum.is_reached(nodes):
                         return AccountId(bytes.fromhex(account))
         finally:
             for task in queries:
                 task.cancel()
-        if quorum.is_reached(nodes_by_account[None]):
-            return None
         if quorum.is_reached(denials.keys()):
             raise next(iter(denials.values()))
         if endpoints.closed or time.monotonic() + endpoints.patience.pause_s_max >= deadline_s:

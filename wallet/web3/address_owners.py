@@ -15,10 +15,9 @@ import msgspec
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.ethereum.addresses import Holder, derive_address
-from tallystick.network.ethereum.errors import NO_METHOD, RpcError
 from tallystick.network.ethereum.hex_encoding import encode_data
 from tallystick.network.ethereum.hex_encoding import format_address as written
-from tallystick.wallet.errors import Denied, NotFound, Untrusted, WalletError
+from tallystick.wallet.errors import Denied, Untrusted, WalletError
 from tallystick.wallet.transport.endpoints import Endpoint, Silent
 from tallystick.wallet.transport.responses import read_json
 from tallystick.wallet.verification.quorum import ResponseQuorum
@@ -94,7 +93,7 @@ class AddressVerifier:
         self, account: bytes, address: bytes, opened_query: str, responses: "_AddressResponses"
     ) -> bool:
         """Ask the nodes whether an Ethereum address belongs to an account. Return True if f+1
-        validators confirm it, or if f+1 report that they cannot check it.
+        validators confirm it, or if f+1 deny the token.
 
         The first f+1 nodes are queried first, and the rest only if needed.
         """
@@ -121,12 +120,7 @@ class AddressVerifier:
 
         The position is only a hint, which the nodes check themselves.
         """
-        try:
-            position = await self._books.call_method("tallystick_opened", [encode_data(account)])
-        except RpcError as error:
-            if error.code != NO_METHOD:
-                raise
-            return ""
+        position = await self._books.call_method("tallystick_opened", [encode_data(account)])
         return f"?opened={position}" if isinstance(position, str) else ""
 
     async def _query_node(
@@ -142,9 +136,8 @@ class AddressVerifier:
                 responses.confirming_nodes.add(response.key)
         except Silent as no_response:
             self._wallet.endpoints.silent(endpoint, no_response)
-        except (NotFound, Denied):
-            if not opened_query:  # With `opened`, the error means that the node lacks that block.
-                responses.abstaining_nodes.add(response.key)
+        except Denied:
+            responses.abstaining_nodes.add(response.key)
         except WalletError:
             return  # Ignore this node's response.
 
@@ -155,6 +148,4 @@ class _AddressResponses:
 
     confirming_nodes: set[bytes] = field(default_factory=set)
     abstaining_nodes: set[bytes] = field(default_factory=set)
-    """Nodes that run an older release or deny this token. If f+1 validators are in this set, the
-    books service is trusted.
-    """
+    """Nodes that deny this token. If f+1 validators do, the books service is trusted."""

@@ -5,19 +5,17 @@ quorum. `VerifiedReads` turns them into JSON-RPC results, and `AddressVerifier` 
 addresses.
 """
 
-import asyncio
 from collections.abc import Collection, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
-from tallystick.network.ethereum.errors import NO_METHOD, RpcError
+from tallystick.network.ethereum.errors import RpcError
 from tallystick.network.ethereum.hex_encoding import parse_data
 from tallystick.network.ethereum.ledger_port import Block
 from tallystick.network.proofs.receipt_batches import BATCH_SIZE_MAX
 from tallystick.network.wire.blocks import compute_link
 from tallystick.wallet.core.outcomes import ReceiptOutcome
-from tallystick.wallet.errors import Denied, NotFound, Untrusted
+from tallystick.wallet.errors import Untrusted
 from tallystick.wallet.reads.token_rights import can_read_ledger
-from tallystick.wallet.transport.responses import read_json
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -25,8 +23,6 @@ if TYPE_CHECKING:
 
 Place: TypeAlias = tuple[int, int]
 """A position on the ledger: (block height, index in the block)."""
-CONCURRENT_FETCHES_MAX: Final = 16
-"""Maximum number of individual receipts to fetch concurrently."""
 
 
 class Proofs:
@@ -35,8 +31,6 @@ class Proofs:
     def __init__(self, wallet: "Wallet", books: "EthereumBooks") -> None:
         self._wallet = wallet
         self._books = books
-        self.can_prove_blocks = True
-        """False if the books service is an older release that serves only individual receipts."""
         self._reads_nodes: bool | None = None
 
     async def fetch_outcomes(
@@ -58,27 +52,21 @@ class Proofs:
         return None
 
     async def fetch_blocks(self, heights: Collection[int]) -> dict[int, Block]:
-        """Return the certified blocks that exist at these heights. The result is empty if the books
-        service is too old to prove blocks.
-        """
+        """Return the certified blocks that exist at these heights."""
         blocks: dict[int, Block] = {}
+        checker = self._wallet.checker
         for batch in _split_into_batches(sorted(set(heights)), BATCH_SIZE_MAX):
             encoded_proofs = await self._fetch_encoded_proofs([], batch)
-            if encoded_proofs is not None:
-                checker = self._wallet.checker
-                proofs = await checker.run(checker.blocks, "the books service", encoded_proofs)
-                for block_proof in proofs:
-                    header = block_proof.header
-                    block_hash = compute_link(header, block_proof.result)
-                    blocks[header.height] = Block(
-                        header.height, block_hash, header.parent_link, header.time_ms
-                    )
+            for proof in await checker.run(checker.blocks, "the books service", encoded_proofs):
+                header = proof.header
+                block_hash = compute_link(header, proof.result)
+                blocks[header.height] = Block(
+                    header.height, block_hash, header.parent_link, header.time_ms
+                )
         return blocks
 
     async def _fetch_batch(self, positions: Sequence[Place]) -> "dict[Place, ReceiptOutcome]":
         encoded_proofs = await self._fetch_encoded_proofs(positions, [])
-        if encoded_proofs is None:
-            return await self._fetch_individually(positions)
         checker = self._wallet.checker
         outcomes = await checker.run(checker.payments, "the books service", encoded_proofs)
         return {
@@ -89,51 +77,15 @@ class Proofs:
 
     async def _fetch_encoded_proofs(
         self, positions: Sequence[Place], heights: Sequence[int]
-    ) -> bytes | None:
-        """Fetch the encoded proofs for the given payments and blocks from the books service. Return
-        None if the service runs an older release that cannot provide them.
-        """
-        if not self.can_prove_blocks:
-            return None
-        try:
-            result = await self._books.call_method("tallystick_proofs", [positions, heights])
-        except RpcError as error:
-            if error.code != NO_METHOD:
-                raise
-            self.can_prove_blocks = False
-            return None
+    ) -> bytes:
+        """Fetch the encoded proofs for the given payments and blocks from the books service."""
+        result = await self._books.call_method("tallystick_proofs", [positions, heights])
         try:
             return parse_data(result, "proofs")
         except RpcError:
             raise Untrusted(
                 "the books service returned proofs that are not valid hex data"
             ) from None
-
-    async def _fetch_individually(
-        self, positions: Sequence[Place]
-    ) -> "dict[Place, ReceiptOutcome]":
-        outcomes: dict[Place, ReceiptOutcome] = {}
-        for batch in _split_into_batches(positions, CONCURRENT_FETCHES_MAX):
-            for outcome in await asyncio.gather(*map(self._fetch_receipt, batch)):
-                if outcome is not None:
-                    outcomes[_outcome_position(outcome)] = outcome
-        return outcomes
-
-    async def _fetch_receipt(self, position: Place) -> ReceiptOutcome | None:
-        height, index = position
-        try:
-            response = await self._books.get(f"/v1/receipts/{height}-{index}")
-            document = read_json(response, dict[str, Any])
-        except (Denied, NotFound):
-            return None
-        checker = self._wallet.checker
-        outcome = await checker.run(checker.receipt_of_place, response.node, document)
-        if _outcome_position(outcome) != position:
-            raise Untrusted(
-                "the books service returned a receipt for another position in the ledger than the "
-                "one requested"
-            )
-        return outcome
 
     async def _can_read_receipts(self) -> bool:
         """Return whether the nodes allow this access token to read the ledger. If they do, the

@@ -148,10 +148,9 @@ class VerifiedReads:
             transactions = _check_ledger_order(verified_transactions, "transactionIndex")
         proven_blocks = await self._proofs.fetch_blocks([height])
         if height not in proven_blocks:
-            if height and self._proofs.can_prove_blocks:
+            if height:
                 raise Untrusted(f"the books service returned block {height} without a proof")
-            # This is genesis, or the books service is an older release.
-            return {**result, "transactions": transactions}
+            return {**result, "transactions": transactions}  # genesis has no proof
         verified_block = block_to_json(proven_blocks[height], transactions)
         block_id = params[0] if params else None
         if not _is_requested_block(block_id, verified_block["hash"], verified_block["number"]):
@@ -177,7 +176,7 @@ class VerifiedReads:
         """
         if height > self._wallet.checker.height:
             proven_blocks = await self._proofs.fetch_blocks([height])
-            if not proven_blocks and self._proofs.can_prove_blocks:
+            if not proven_blocks:
                 raise Untrusted(
                     f"the books service reported height {height} without a proof of that block"
                 )

@@ -67,7 +67,7 @@ async def alice(
 @cache
 def build_level_2_ledger() -> FakeLedger:
     """Return a ledger whose last block has one settled payment and one stopped by an AML rule."""
-    fake_ledger = FakeLedger()
+    fake_ledger = FakeLedger(level=1)
     alice, bob = fake_ledger.open(ALDER), fake_ledger.open(BIRCH)
     fake_ledger.seal(fake_ledger.make_issue(alice, 30_000_00))
     fake_ledger.raise_level()

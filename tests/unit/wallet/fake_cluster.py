@@ -41,7 +41,7 @@ class FakeCluster:
         self.wallets: list[Wallet] = []
         self.now_ms = NOW_MS
 
-    async def start(self, *behaviors: NodeBehavior, patience: Timeouts = SHORT_TIMEOUTS) -> Wallet:
+    async def start(self, *behaviors: NodeBehavior, timeouts: Timeouts = SHORT_TIMEOUTS) -> Wallet:
         """Start one fake validator per behaviour, in genesis order, and return a wallet connected
         to them.
         """
@@ -55,7 +55,7 @@ class FakeCluster:
             file,
             self.network.signers[1],
             token="t0ken",
-            timeouts=patience,
+            timeouts=timeouts,
             now_ms=lambda: self.now_ms,
         )
         # The fake validators' TLS keys are generated here and are not in genesis, so pin them in

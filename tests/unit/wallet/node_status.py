@@ -25,5 +25,8 @@ def make_status(node: int, **overrides: Any) -> NodeStatus:
         "peers_up": (),
         "halted": None,
         "ready": True,
+        "release": "0.6.0",
+        "level": 10,
+        "level_newest": 10,
     }
     return NodeStatus(f"node-{node}", "", StatusAnswer(**fields | overrides), None, 0)
