@@ -882,7 +882,10 @@ def test_newer_bank_file_stays_in_force_until_the_bank_is_removed(network) -> No
     alpha.public_file.write_bytes(older_file)
     assert beta.set_up()["plan"] == []
     beta.edit('banks = ["alpha"]', 'banks = ["beta"]')
-    assert beta.set_up()["plan"] == ["Stop paying Alpha Trust (BANKDEFF)."]
+    assert beta.set_up()["plan"] == [
+        "Stop paying Alpha Trust (BANKDEFF).",
+        "Change banks in iso/iso.toml.",
+    ]
     alpha.public_file.write_bytes(newer_file)
     beta.edit('banks = ["beta"]', 'banks = ["alpha"]')
     beta.set_up()

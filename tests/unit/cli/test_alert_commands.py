@@ -63,9 +63,9 @@ def test_all_servers_are_monitored_unless_selected(network: Path) -> None:
     assert "has no server named bank-x; it lists bank-a, bank-b, books, regulator" in output
 
 
-@pytest.mark.parametrize("kind", ["web3", "hub"])
-def test_colocated_server_uses_books_certificate(network: Path, kind: str) -> None:
-    _, output = run_alarms_command(network, "--json", f"--{kind}", "127.0.0.1:8545")
+@pytest.mark.parametrize(("option", "kind"), [("--web3", "web3"), ("--gateway", "hub")])
+def test_colocated_server_uses_books_certificate(network: Path, option: str, kind: str) -> None:
+    _, output = run_alarms_command(network, "--json", option, "127.0.0.1:8545")
     assert json.loads(output)["watched"][-1] == kind
     jobs = (network / "alarms" / "prometheus.yml").read_text().split("job_name")
     assert "certificates/books.crt" in jobs[-1]
