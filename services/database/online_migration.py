@@ -1,17 +1,11 @@
-"""Changes the schema of a PostgreSQL database while payments continue.
-
-A migration holds its table locks until it commits, so it must not read a large table. It records
-such a table's new indexes instead, and `build_pending_indexes` builds them after the commit. The
-migration counts as pending until then, so no service of this release runs without its indexes.
-"""
+"""Changes the schema of a PostgreSQL database without making other transactions wait behind it."""
 
 import logging
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
-from alembic import op
-from sqlalchemy import Connection, inspect, text
+from sqlalchemy import Connection, text
 from sqlalchemy.exc import DBAPIError
 
 from tallystick.services.personal_data.key_database import LOCK_TIMEOUT
@@ -23,7 +17,6 @@ LOCK_WAIT_MS: Final = 500
 """Shorter than PostgreSQL's `deadlock_timeout`, so that the migration yields to a payment."""
 RETRY_DELAY_S: Final = 2.0
 
-_UNDEFINED_TABLE: Final = "42P01"
 _BUILD_LOCK: Final = int.from_bytes(b"indexes")
 """Its upper half must not be a class of `session_monitor`, which would end the build as stalled."""
 _VACUUMED_TABLES: Final = text("""
@@ -35,22 +28,6 @@ _VACUUMED_TABLES: Final = text("""
 """)
 
 log = logging.getLogger("tallystick.books")  # in a command, structlog would write to stdout
-
-
-def create_index_online(name: str, table: str, columns: Sequence[str], where: str = "") -> None:
-    """Create an index in a migration, or after its commit if the table is large.
-
-    `columns` are names or SQL expressions, and `where` is the condition of a partial index.
-    """
-    connection = op.get_bind()
-    quoted_columns = ", ".join(
-        f'"{column}"' if column.isidentifier() else column for column in columns
-    )
-    definition = f"ON {table} ({quoted_columns})" + (f" WHERE {where}" if where else "")
-    if is_large_table(connection, table):
-        _defer_index(connection, name, f"CREATE INDEX CONCURRENTLY {name} {definition}")
-    else:
-        connection.exec_driver_sql(f"CREATE INDEX {name} {definition}")
 
 
 def is_large_table(connection: Connection, table: str) -> bool:
@@ -82,49 +59,14 @@ def run_with_brief_locks(connection: Connection, change: Callable[[], object]) -
     connection.execute(text("SET LOCAL lock_timeout = DEFAULT"))
 
 
-def _defer_index(connection: Connection, name: str, statement: str) -> None:
-    """Record a `CREATE INDEX CONCURRENTLY` statement for `build_pending_indexes`."""
-    connection.exec_driver_sql(
-        "CREATE TABLE IF NOT EXISTS pending_indexes (name text PRIMARY KEY, statement text)"
-    )
-    connection.execute(
-        text("INSERT INTO pending_indexes VALUES (:name, :statement)"),
-        {"name": name, "statement": statement},
-    )
-
-
-def has_pending_indexes(connection: Connection) -> bool:
-    """Return whether a migration has recorded indexes that may not be built yet."""
-    is_postgres = connection.dialect.name == "postgresql"
-    return is_postgres and inspect(connection).has_table("pending_indexes")
-
-
-async def build_pending_indexes(session: Any) -> None:
-    """Build the recorded indexes on an asyncpg connection, or wait for the process that does."""
-    async with _lock_builds(session):
-        if await session.fetchval("SELECT to_regclass('pending_indexes')") is None:
-            return
-        for name, statement in await session.fetch("SELECT name, statement FROM pending_indexes"):
-            try:
-                await _build_index(session, name, statement)
-            except Exception as error:
-                if get_sqlstate(error) != _UNDEFINED_TABLE:  # a rebuild drops a generation's tables
-                    raise
-        await session.execute("DROP TABLE pending_indexes")
-
-
 async def build_index(name: str, statement: str, session: Any) -> None:
     """Run `CREATE INDEX CONCURRENTLY` on an asyncpg connection, unless the index is complete."""
-    async with _lock_builds(session):
-        await _build_index(session, name, statement)
-
-
-async def _build_index(session: Any, name: str, statement: str) -> None:
     query = "SELECT indisvalid FROM pg_index WHERE indexrelid = to_regclass($1)"
-    if not await session.fetchval(query, name):
-        log.warning("building the index %s; running services are not interrupted", name)
-        await session.execute(f"DROP INDEX CONCURRENTLY IF EXISTS {name}")  # an interrupted build
-        await session.execute(statement)
+    async with _lock_builds(session):
+        if not await session.fetchval(query, name):
+            log.warning("building the index %s; running services are not interrupted", name)
+            await session.execute(f"DROP INDEX CONCURRENTLY IF EXISTS {name}")  # if interrupted
+            await session.execute(statement)
 
 
 @asynccontextmanager

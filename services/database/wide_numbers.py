@@ -3,9 +3,6 @@
 `ALTER COLUMN TYPE` rewrites a table under its lock, so a large table gets a second column instead.
 It is filled in batches, indexed, and then takes the first one's place. No trigger is needed: the
 replacing transaction copies the rows that were written meanwhile. Each step can be repeated.
-
-The change invalidates prepared statements, which release 0.5.0 treats as an internal error. It
-therefore waits until that release has stopped.
 """
 
 from functools import partial
@@ -19,11 +16,9 @@ from tallystick.services.database.online_migration import (
     run_with_brief_locks,
 )
 from tallystick.services.sql.connections import Database, run_after_commit
-from tallystick.services.sql.session_monitor import is_earlier_release_connected
 
 BATCH_NUMBERS: Final = 1_000
 """How many consecutive message numbers one transaction copies."""
-_FEATURE_LEVEL: Final = 2
 _SEQUENCE: Final = "iso_messages_number_seq"
 _HAS_FINAL_TYPE: Final = text("""
     SELECT atttypid = 'bigint'::regtype, attnotnull FROM pg_attribute
@@ -53,7 +48,7 @@ def has_narrow_numbers(connection: Connection) -> bool:
 def widen_small_tables(connection: Connection) -> None:
     """Widen the numbers in the caller's transaction, if that takes only a moment."""
     is_large = any(is_large_table(connection, target.table) for target in _COLUMNS)
-    if is_large or not _can_widen(connection):
+    if is_large or not has_narrow_numbers(connection):
         return
     for target in reversed(_COLUMNS):  # the order in which a payment locks them
         connection.exec_driver_sql(f"ALTER TABLE {target.table} ALTER {target.name} TYPE bigint")
@@ -61,8 +56,8 @@ def widen_small_tables(connection: Connection) -> None:
 
 
 async def widen_numbers(database: Database) -> None:
-    """Widen the numbers while payments continue, unless an earlier release is connected."""
-    if not await database.write(_can_widen):
+    """Widen the numbers while payments continue."""
+    if not await database.write(has_narrow_numbers):
         return
     for target in _COLUMNS:
         is_wide, is_required = await database.write(_read_progress, target)
@@ -75,11 +70,6 @@ async def widen_numbers(database: Database) -> None:
         if not (is_wide and is_required):
             await database.write(_validate_column, target)
             await database.write_durably(_restore_constraints, target)
-
-
-def _can_widen(connection: Connection) -> bool:
-    is_upgrading = is_earlier_release_connected(connection, _FEATURE_LEVEL)
-    return has_narrow_numbers(connection) and not is_upgrading
 
 
 def _read_progress(connection: Connection, target: _Column) -> tuple[bool, bool]:

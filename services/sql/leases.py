@@ -25,7 +25,9 @@ from sqlalchemy import (
     String,
     Table,
     delete,
+    exists,
     func,
+    inspect,
     select,
     text,
     update,
@@ -36,7 +38,6 @@ from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.services.sql.changes import Topic, announce
 from tallystick.services.sql.connections import Database
-from tallystick.services.sql.session_monitor import FEATURE_LEVEL
 
 T = TypeVar("T")
 
@@ -53,6 +54,10 @@ delayed does not count, so that a busy holder keeps the job while no other insta
 YIELD_S: Final = 15.0
 """How long an instance still counts as impaired after it has lost the lease for that reason. Some
 faults show only while the job runs.
+"""
+ABANDONED_S: Final = 15
+"""Time after its expiry from which a lease that was never released counts as abandoned. On SQLite,
+a renewal can wait 10 seconds for the single writer.
 """
 
 LEASES: Final = Table(
@@ -92,6 +97,14 @@ def create_lease_table(connection: Connection) -> None:
     LEASES.create(connection, checkfirst=True)
 
 
+def is_any_lease_in_use(connection: Connection) -> bool:
+    """Return whether a process holds a lease, or may be about to renew one."""
+    if not inspect(connection).has_table(LEASES.name):
+        return False
+    is_in_use = LEASES.c.expires_ms > read_clock_ms(connection) - ABANDONED_S * 1_000
+    return bool(connection.scalar(select(exists().where(is_in_use))))
+
+
 class Lease:
     """One process's claim to a named job.
 
@@ -99,8 +112,7 @@ class Lease:
     another process takes it, however long a renewal waits for the single writer.
 
     `measure_impairment` returns 0 or False for a healthy process. An impaired holder keeps working,
-    but any standby with a lower value takes over. A healthy process also takes over from an earlier
-    release, which might misread what this one writes.
+    but any standby with a lower value takes over.
     """
 
     def __init__(
@@ -175,7 +187,7 @@ class Lease:
             impairment = max(impairment, self._impairment_as_holder)
         try:
             duration_s = await self._database.write_lease(
-                partial(self._claim, impairment=impairment or -FEATURE_LEVEL)
+                partial(self._claim, impairment=impairment)
             )
             self._held_until_s = started_s + duration_s if duration_s else -math.inf
             self._is_first_attempt = self.is_failing = False

@@ -31,10 +31,8 @@ STALLED_S: Final = 3
 """Time without a heartbeat after which a process, or the server, is considered to have failed."""
 MONITOR_NAME: Final = "tallystick monitor"
 """The `application_name` of the heartbeat's session."""
-FEATURE_LEVEL: Final = 2
-"""Rises with each release whose new controls the previous one would ignore. It is 0 up to 0.4.0."""
-FEATURE_LEVEL_0_5: Final = 1
-"""That of release 0.5.0."""
+FEATURE_LEVEL: Final = 3
+"""Rises with each release, so that its sessions can be told from earlier ones. It is 0 in 0.4.0."""
 
 _LOCK_CLASS: Final = int.from_bytes(b"tlly")
 """First key of the shared advisory lock that marks a session. The second identifies the process."""
@@ -42,7 +40,9 @@ _MARK_SESSION: Final = "SELECT pg_postmaster_start_time()" + "".join(
     f", pg_advisory_lock_shared({_LOCK_CLASS + level}, $1)"
     for level in range(FEATURE_LEVEL, -1, -1)
 )
-"""Takes one lock for each feature level that this release supports."""
+"""Takes one lock for each feature level. Without the lower ones, the previous release would take an
+upgrade plan's session for an earlier release's.
+"""
 _FIND_EARLIER_PROCESSES: Final = text("""
     SELECT objid FROM pg_locks JOIN pg_database ON database = pg_database.oid
     WHERE locktype = 'advisory' AND classid IN (:any, :current) AND datname = current_database()
@@ -149,8 +149,7 @@ def get_session_monitor(url: str) -> SessionMonitor:
     return SessionMonitor(url)
 
 
-def is_earlier_release_connected(connection: Connection, level: int = FEATURE_LEVEL) -> bool:
-    """Return whether a process below this feature level uses this PostgreSQL database."""
-    classes = {"any": _LOCK_CLASS, "current": _LOCK_CLASS + level}
-    is_postgres = connection.dialect.name == "postgresql"
-    return is_postgres and connection.scalar(_FIND_EARLIER_PROCESSES, classes) is not None
+def is_earlier_release_connected(connection: Connection) -> bool:
+    """Return whether a process of an earlier release uses this PostgreSQL database."""
+    classes = {"any": _LOCK_CLASS, "current": _LOCK_CLASS + FEATURE_LEVEL}
+    return connection.scalar(_FIND_EARLIER_PROCESSES, classes) is not None

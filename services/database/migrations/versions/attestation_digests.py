@@ -5,7 +5,7 @@ import re
 import sqlalchemy as sa
 from alembic import op
 
-from tallystick.services.database.online_migration import create_index_online
+from tallystick.services.database.migrations.indexes import create_index
 
 revision = "attestation_digests"
 down_revision = "pooled_restrictions"
@@ -16,4 +16,4 @@ def upgrade() -> None:
         if match := re.fullmatch(r"attestations_([0-9]+)", table):
             name = f"attestations_digest_{match[1]}"
             op.execute(f"DROP INDEX IF EXISTS {name}")  # a rebuild can precede the migration
-            create_index_online(name, table, ["digest_end"])
+            create_index(name, table, ["digest_end"])

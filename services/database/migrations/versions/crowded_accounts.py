@@ -3,7 +3,7 @@
 import sqlalchemy as sa
 from alembic import op
 
-from tallystick.services.database.online_migration import create_index_online
+from tallystick.services.database.migrations.indexes import create_index
 
 revision = "crowded_accounts"
 down_revision = "waiting_capacity"
@@ -11,7 +11,7 @@ down_revision = "waiting_capacity"
 
 def upgrade() -> None:
     op.add_column("iso_allowances", sa.Column("in_flight", sa.Text))
-    create_index_online(
+    create_index(
         "screening_hits_uncleared",
         "screening_hits",
         ["account"],

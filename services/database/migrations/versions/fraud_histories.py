@@ -3,7 +3,7 @@
 import sqlalchemy as sa
 from alembic import op
 
-from tallystick.services.database.online_migration import create_index_online
+from tallystick.services.database.migrations.indexes import create_index
 
 revision = "fraud_histories"
 down_revision = "account_holders"
@@ -41,6 +41,6 @@ def upgrade() -> None:
         sa.Column("samples", sa.LargeBinary, nullable=False),
     )
     op.add_column("fraud_late_messages", sa.Column("repaired_history", _NUMBER))
-    create_index_online("fraud_late_messages_time", "fraud_late_messages", ["time_ms"])
+    create_index("fraud_late_messages_time", "fraud_late_messages", ["time_ms"])
     if op.get_bind().dialect.name == "postgresql":  # Leave room for updates within a page.
         op.execute("ALTER TABLE fraud_histories SET (fillfactor = 80)")

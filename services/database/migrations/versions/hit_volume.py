@@ -3,7 +3,7 @@
 import sqlalchemy as sa
 from alembic import op
 
-from tallystick.services.database.online_migration import create_index_online
+from tallystick.services.database.migrations.indexes import create_index
 
 revision = "hit_volume"
 down_revision = "signed_screening"
@@ -20,7 +20,7 @@ def upgrade() -> None:
         sa.Column("bank", _NUMBER, primary_key=True, autoincrement=False),
         sa.Column("content", sa.LargeBinary, nullable=False),
     )
-    create_index_online("screening_hits_state", "screening_hits", ["state", "is_dormant"])
-    create_index_online("screening_hits_freeze", "screening_hits", ["freeze_state"])
-    create_index_online("screening_hits_closing", "screening_hits", ["closing_due_ms"])
-    create_index_online("compliance_alerts_bank_case", "compliance_alerts", ["case_number", "bank"])
+    create_index("screening_hits_state", "screening_hits", ["state", "is_dormant"])
+    create_index("screening_hits_freeze", "screening_hits", ["freeze_state"])
+    create_index("screening_hits_closing", "screening_hits", ["closing_due_ms"])
+    create_index("compliance_alerts_bank_case", "compliance_alerts", ["case_number", "bank"])

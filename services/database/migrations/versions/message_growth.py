@@ -4,7 +4,7 @@ index with which reports expire.
 
 from alembic import op
 
-from tallystick.services.database.online_migration import create_index_online
+from tallystick.services.database.migrations.indexes import create_index
 from tallystick.services.database.wide_numbers import widen_small_tables
 from tallystick.services.sql.vacuum import vacuum_as_queue
 
@@ -14,6 +14,6 @@ down_revision = ("peer_refusals", "instant_offers")
 
 def upgrade() -> None:
     widen_small_tables(op.get_bind())
-    create_index_online("iso_answers_reports", "iso_answers", ["made_ms"], "status = 'RPRT'")
+    create_index("iso_answers_reports", "iso_answers", ["made_ms"], "status = 'RPRT'")
     for table in ("iso_messages", "passed_messages", "instant_offers"):
         vacuum_as_queue(op.get_bind(), table)

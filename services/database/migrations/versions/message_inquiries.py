@@ -3,7 +3,7 @@
 import sqlalchemy as sa
 from alembic import op
 
-from tallystick.services.database.online_migration import create_index_online
+from tallystick.services.database.migrations.indexes import create_index
 
 revision = "message_inquiries"
 down_revision = "urgent_messages"
@@ -13,11 +13,11 @@ def upgrade() -> None:
     for table in ("iso_messages", "passed_messages"):
         for column in ("instruction_token", "message_token"):
             op.add_column(table, sa.Column(column, sa.LargeBinary))
-            create_index_online(f"{table}_{column}", table, [column])
+            create_index(f"{table}_{column}", table, [column])
     op.add_column("iso_messages", sa.Column("unproven_id", sa.LargeBinary))
     op.add_column("iso_messages", sa.Column("unproven_ms", sa.BigInteger))
     op.add_column("iso_messages", sa.Column("is_resolved_as_paid", sa.Boolean))
     is_unproven = "unproven_id IS NOT NULL"
-    create_index_online("iso_messages_unproven", "iso_messages", ["unproven_id"], is_unproven)
+    create_index("iso_messages_unproven", "iso_messages", ["unproven_id"], is_unproven)
     is_open_request = "due_ms IS NOT NULL AND substr(name, 1, 8) = 'pacs.028'"
-    create_index_online("iso_messages_requests", "iso_messages", ["due_ms"], is_open_request)
+    create_index("iso_messages_requests", "iso_messages", ["due_ms"], is_open_request)

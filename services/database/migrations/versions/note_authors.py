@@ -3,7 +3,7 @@
 import sqlalchemy as sa
 from alembic import op
 
-from tallystick.services.database.online_migration import create_index_online
+from tallystick.services.database.migrations.indexes import create_index
 
 revision = "note_authors"
 down_revision = "approval_batches"
@@ -11,4 +11,4 @@ down_revision = "approval_batches"
 
 def upgrade() -> None:
     op.add_column("notes", sa.Column("written_by", sa.String(160)))
-    create_index_online("notes_written_by", "notes", ["written_by"])
+    create_index("notes_written_by", "notes", ["written_by"])

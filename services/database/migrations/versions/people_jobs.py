@@ -3,7 +3,7 @@
 import sqlalchemy as sa
 from alembic import op
 
-from tallystick.services.database.online_migration import create_index_online
+from tallystick.services.database.migrations.indexes import create_index
 
 revision = "people_jobs"
 down_revision = "account_holders"
@@ -21,4 +21,4 @@ def upgrade() -> None:
         sa.Column("since_ms", sa.BigInteger().with_variant(sa.Integer, "sqlite"), nullable=False),
     )
     columns = ["counterparty", "time_ms"]
-    create_index_online("customer_payments_counterparty", "customer_payments", columns)
+    create_index("customer_payments_counterparty", "customer_payments", columns)

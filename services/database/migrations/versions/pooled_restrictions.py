@@ -5,7 +5,7 @@ import re
 import sqlalchemy as sa
 from alembic import op
 
-from tallystick.services.database.online_migration import create_index_online
+from tallystick.services.database.migrations.indexes import create_index
 
 revision = "pooled_restrictions"
 down_revision = "restriction_references"
@@ -22,4 +22,4 @@ def upgrade() -> None:
             for suffix, (columns, condition) in _INDEXES.items():
                 name = f"restrictions_{suffix}_{match[1]}"
                 op.execute(f"DROP INDEX IF EXISTS {name}")  # a rebuild can precede the migration
-                create_index_online(name, table, columns, condition)
+                create_index(name, table, columns, condition)

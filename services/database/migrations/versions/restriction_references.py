@@ -5,7 +5,7 @@ import re
 import sqlalchemy as sa
 from alembic import op
 
-from tallystick.services.database.online_migration import create_index_online
+from tallystick.services.database.migrations.indexes import create_index
 
 revision = "restriction_references"
 down_revision = "stopped_payments"
@@ -16,4 +16,4 @@ def upgrade() -> None:
         if match := re.fullmatch(r"restrictions_([0-9]+)", table):
             name = f"restrictions_reference_end_{match[1]}"
             op.execute(f"DROP INDEX IF EXISTS {name}")  # a rebuild can precede the migration
-            create_index_online(name, table, ["substr(reference, 25)", "kind", "position"])
+            create_index(name, table, ["substr(reference, 25)", "kind", "position"])

@@ -3,7 +3,7 @@
 import sqlalchemy as sa
 from alembic import op
 
-from tallystick.services.database.online_migration import create_index_online
+from tallystick.services.database.migrations.indexes import create_index
 
 revision = "waiting_capacity"
 down_revision = "fraud_histories"
@@ -17,4 +17,4 @@ def upgrade() -> None:
         sa.Column("payments", sa.Integer, nullable=False),
         sa.Column("counted_ms", sa.BigInteger, nullable=False),
     )
-    create_index_online("screening_stopped_state", "screening_stopped", ["state"])
+    create_index("screening_stopped_state", "screening_stopped", ["state"])

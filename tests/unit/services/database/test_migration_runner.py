@@ -15,7 +15,8 @@ from alembic import command
 from alembic.autogenerate import compare_metadata
 from alembic.config import Config
 from alembic.runtime.migration import MigrationContext
-from sqlalchemy import insert, inspect, select, text
+from alembic.script import ScriptDirectory
+from sqlalchemy import insert, inspect, select
 
 from localnet.waiting import TIMEOUT_S
 from tallystick.common.errors import OperationalError
@@ -94,57 +95,43 @@ async def test_interrupted_migration_rolls_back(database):
 NEXT_REVISION = """
 import sqlalchemy as sa
 from alembic import op
-from tallystick.services.database.migration_runner import require_revision
 
 revision = "next"
-down_revision = "payees"
+down_revision = "{head}"
 
 
 def upgrade():
     op.add_column("notes", sa.Column("colour", sa.String(8)))
-    op.create_table("reminders", sa.Column("number", sa.Integer, primary_key=True))
-    require_revision(op.get_bind(), "{required}")
 """
 
 
-@pytest.mark.parametrize("required", ["payees", "next"])
-async def test_release_runs_on_the_next_schema_unless_it_is_marked(
-    database, vault, tmp_path, monkeypatch, required
-):
+def add_next_revision(folder):
+    """Return a copy of the migrations that has one further revision."""
+    scripts = copytree(migration_runner.MIGRATIONS, folder / "migrations")
+    head = ScriptDirectory(str(scripts)).get_current_head()
+    (scripts / "versions/next.py").write_text(NEXT_REVISION.format(head=head))
+    return scripts
+
+
+async def test_release_refuses_the_next_schema(database, vault, tmp_path, monkeypatch):
     books = Books(database, build_random_ledger(1, 0, 0, 2).genesis, vault=vault)
     await prepare_databases(books)
-    bank = Viewer("token:bank", participant=2)
-    old = await database.write_durably(notes.add_note, vault, bank, bytes(20), None, "before", 1)
-    scripts = copytree(migration_runner.MIGRATIONS, tmp_path / "migrations")
-    source = NEXT_REVISION.format(required=required)
-    (scripts / "versions/next.py").write_text(source)
     with monkeypatch.context() as next_release:
-        next_release.setattr(migration_runner, "MIGRATIONS", scripts)
+        next_release.setattr(migration_runner, "MIGRATIONS", add_next_revision(tmp_path))
         with pytest.raises(OperationalError, match="run `tallystick books migrate`"):
             await check_migration_allowed(database, False)
         await prepare_databases(books)
         await check_migration_allowed(database, False)
-    assert await database.read(lambda connection: inspect(connection).has_table("reminders"))
-    if required == "next":
-        with pytest.raises(OperationalError, match="newer release that is incompatible"):
-            await prepare_databases(books)
-        return
-    vault.keys.write(lambda keys: keys.execute(text("UPDATE key_database SET format = format + 1")))
-    await check_migration_allowed(database, False)
-    await prepare_databases(books)
-    new = await database.write_durably(notes.add_note, vault, bank, bytes(20), None, "after", 2)
-    assert {*await database.read(notes.list_notes, vault, bank, bytes(20), None)} == {old, new}
-    vault.keys.write(lambda keys: keys.execute(text("UPDATE key_database SET format = format + 1")))
-    with pytest.raises(OperationalError, match=r"key database .* newer release"):
+    with pytest.raises(OperationalError, match="migrated by a newer release"):
+        await check_migration_allowed(database, True)
+    with pytest.raises(OperationalError, match="migrated by a newer release"):
         await prepare_databases(books)
 
 
 async def test_blocked_migration_lets_other_transactions_pass(server, tmp_path, monkeypatch):
     database = open_database(url := server.create_database())
     await database.write(migrate)
-    scripts = copytree(migration_runner.MIGRATIONS, tmp_path / "migrations")
-    (scripts / "versions/next.py").write_text(NEXT_REVISION.format(required="payees"))
-    monkeypatch.setattr(migration_runner, "MIGRATIONS", scripts)
+    monkeypatch.setattr(migration_runner, "MIGRATIONS", add_next_revision(tmp_path))
     monkeypatch.setattr(online_migration, "RETRY_DELAY_S", 0.1)
     backup = await connect(url, "read-write", {})
     async with asyncio.timeout(TIMEOUT_S), backup.transaction():

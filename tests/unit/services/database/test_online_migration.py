@@ -1,32 +1,23 @@
-"""Large PostgreSQL tables are migrated while other transactions write to them."""
+"""Large PostgreSQL tables of release 0.5.0 are migrated, and widened between writes."""
 
-import asyncio
 import os
-import re
 from contextlib import suppress
 
 import pytest
-from alembic import command
-from alembic.config import Config
-from sqlalchemy import event, insert, inspect, select, text
+from sqlalchemy import insert, inspect, select, text
 
-from localnet.waiting import wait_until_async
-from tallystick.common.errors import OperationalError
 from tallystick.services.database import online_migration, wide_numbers
 from tallystick.services.database.generations.table_generations import (
     create_generation,
     initialize_books,
 )
 from tallystick.services.database.migration_runner import (
-    MIGRATIONS,
-    has_pending_migrations,
     migrate,
 )
 from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES
-from tallystick.services.sql import session_monitor
 from tallystick.services.sql.connections import open_database
-from tallystick.services.sql.postgres_hosts import connect
 from tests.books.ledgers import FakeLedger
+from tests.books.released_schemas import PREVIOUS_HEADS, create_schema
 
 RELEASED_HEADS = (
     "approval_batches",
@@ -37,18 +28,6 @@ RELEASED_HEADS = (
     "urgent_messages",
 )
 """Those of release 0.5.0."""
-LARGE_TABLES = "iso_messages|iso_answers|passed_messages|customer_payments|payees|people_links"
-FULL_SCAN = re.compile(
-    rf"\s*(CREATE (UNIQUE )?INDEX \w+ ON|UPDATE|DELETE FROM) ({LARGE_TABLES})\b|.* TYPE bigint"
-)
-
-
-def create_released_schema(connection):
-    config = Config()
-    config.set_main_option("script_location", str(MIGRATIONS))
-    config.attributes |= {"connection": connection, "vault": None}
-    for revision in RELEASED_HEADS:
-        command.upgrade(config, revision)
 
 
 def add_answered_message(connection):
@@ -74,74 +53,44 @@ def url(server):
 
 @pytest.fixture
 async def released(url, monkeypatch):
-    """A database of the previous release, in which every table counts as large."""
+    """A database of release 0.5.0, in which every table counts as large."""
     monkeypatch.setattr(online_migration, "LARGE_TABLE_BYTES", 0)
     monkeypatch.setattr(online_migration, "RETRY_DELAY_S", 0.05)
     database = open_database(url)
-    await database.write(create_released_schema)
+    await database.write(create_schema, RELEASED_HEADS)
     yield database
     await database.close()
 
 
-async def test_index_builds_let_writes_pass_and_resume_after_an_interruption(released, url):
-    statements = []
+async def test_indexes_that_an_interrupted_migration_left_are_built(released):
+    """Release 0.6.0 built them after its commit, and an interrupted build is invalid."""
+    build = "CREATE INDEX CONCURRENTLY {0} ON {1} (due_ms)"
 
-    def record_migration(connection):
-        event.listen(connection, "after_cursor_execute", lambda *call: statements.append(call[2]))
-        migrate(connection)
+    def interrupt(connection):
+        create_schema(connection, PREVIOUS_HEADS)
+        connection.exec_driver_sql("CREATE TABLE pending_indexes (name text, statement text)")
+        connection.exec_driver_sql("CREATE INDEX started ON iso_messages (came_ms)")
+        for row in ("started", "iso_messages"), ("due", "iso_messages"), ("lost", "dropped"):
+            values = {"name": row[0], "statement": build.format(*row)}
+            connection.execute(
+                text("INSERT INTO pending_indexes VALUES (:name, :statement)"), values
+            )
 
-    reader, admin = await connect(url, "read-write", {}), await connect(url, "read-write", {})
-    find_builder = """
-        SELECT pid FROM pg_stat_progress_create_index
-        WHERE datname = current_database() AND phase = 'waiting for old snapshots'
-    """
-    async with reader.transaction(isolation="repeatable_read"):
-        await reader.execute("SELECT 1")
-        migration = asyncio.create_task(released.write(record_migration))
-        builder = await wait_until_async(lambda: admin.fetchval(find_builder))
-        await released.write(add_answered_message)
-        await admin.execute("SELECT pg_cancel_backend($1)", builder)
-        with pytest.raises(OperationalError):
-            await migration
-    assert list(filter(FULL_SCAN.match, statements)) == []
-    assert await released.read(has_pending_migrations)
+    def check(connection):
+        schema = inspect(connection)
+        indexes = {item["name"]: item["column_names"] for item in schema.get_indexes(MESSAGES.name)}
+        assert indexes["started"] == indexes["due"] == ["due_ms"]
+        assert {index.name for index in MESSAGES.indexes} <= indexes.keys()
+        assert not schema.has_table("pending_indexes")
 
-    await asyncio.gather(released.write(migrate), released.write(migrate))
-    assert not await released.read(has_pending_migrations)
-    indexes = dict(await admin.fetch("SELECT indexrelid::regclass::text, indisvalid FROM pg_index"))
-    assert all(indexes.values())
-    assert {index.name for index in MESSAGES.indexes | ANSWERS.indexes} <= indexes.keys()
-    await asyncio.gather(reader.close(), admin.close())
-
-
-async def test_long_index_build_is_not_ended_as_a_stalled_process(released, url):
-    reader, admin = await connect(url, "read-write", {}), await connect(url, "read-write", {})
-    find_old_build = """
-        SELECT pid FROM pg_stat_progress_create_index JOIN pg_stat_activity USING (pid)
-        WHERE pg_stat_activity.datname = current_database()
-            AND xact_start < now() - make_interval(secs => $1)
-    """
-    age_s = session_monitor.STALLED_S + 2 * session_monitor.HEARTBEAT_S
-    async with reader.transaction(isolation="repeatable_read"):
-        await reader.execute("SELECT 1")
-        migration = asyncio.create_task(released.write(migrate))
-
-        async def has_outlived_the_limit():
-            return migration.done() or await admin.fetchval(find_old_build, age_s)
-
-        await wait_until_async(has_outlived_the_limit)
-        assert not await released.read(session_monitor.is_earlier_release_connected)
-    await migration
-    assert not await released.read(has_pending_migrations)
-    await asyncio.gather(reader.close(), admin.close())
+    await released.write(interrupt)
+    await released.write(migrate)
+    await released.read(check)
 
 
 async def test_numbers_are_widened_between_writes_and_after_interruptions(released, monkeypatch):
     monkeypatch.setattr(wide_numbers, "BATCH_NUMBERS", 4)
     await released.write(migrate)
-    with monkeypatch.context() as upgrade:
-        upgrade.setattr(wide_numbers, "is_earlier_release_connected", lambda *_: True)
-        await wide_numbers.widen_numbers(released)
     assert await released.read(wide_numbers.has_narrow_numbers)
     numbers, interrupted = [], set()
 

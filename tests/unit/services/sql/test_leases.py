@@ -114,33 +114,6 @@ async def test_impaired_holder_yields_only_to_a_healthy_standby(postgres):
     assert [await lease.try_acquire() for lease in (second, first)] == [True, False]
 
 
-async def test_healthy_process_takes_the_lease_from_an_earlier_release(postgres, monkeypatch):
-    _, database = postgres
-    earlier = Lease(database, "job", 600)
-
-    async def try_as_earlier_release():
-        with monkeypatch.context() as patch:
-            patch.setattr(leases, "FEATURE_LEVEL", 0)
-            return await earlier.try_acquire()
-
-    assert await try_as_earlier_release()
-    assert not await Lease(database, "job", 600, lambda: True).try_acquire()
-    assert await Lease(database, "job", 600).try_acquire()
-    assert [await try_as_earlier_release() for _ in range(2)] == [False, False]
-
-
-async def test_session_of_an_earlier_release_is_detected(postgres):
-    _, database = postgres
-    assert not await database.read(session_monitor.is_earlier_release_connected)
-    mark = text(f"SELECT pg_advisory_xact_lock_shared({int.from_bytes(b'tlly')}, 7)")
-
-    def check_while_marked(connection):
-        connection.execute(mark)
-        return session_monitor.is_earlier_release_connected(connection)
-
-    assert await database.write(check_while_marked)
-
-
 async def test_work_stops_when_the_lease_cannot_be_renewed(postgres, monkeypatch):
     _, database = postgres
     lease, events = Lease(database, "job", 1), asyncio.Queue()
