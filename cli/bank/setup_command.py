@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Sequence
 from pathlib import Path
 from shlex import quote
-from typing import Annotated, Final
+from typing import Annotated
 
 import typer
 
@@ -17,6 +17,13 @@ from tallystick.cli.founding.options import (
 )
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import FAILED, INCOMPLETE, CommandError, print_result
+from tallystick.cli.operator_support.upgrade_plan import (
+    CONFIRMATION_ADVICE,
+    EXIT_WAITING,
+    HubCertified,
+    build_upgrade_document,
+    show_upgrade_plan,
+)
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.deploy.bank.reconciliation import (
     SetupIncomplete,
@@ -27,9 +34,8 @@ from tallystick.deploy.bank.reconciliation import (
 )
 from tallystick.deploy.bank.setup_run import Plan, SetupRun
 from tallystick.deploy.founding.party_folder import KeySigner
+from tallystick.deploy.upgrade.plan import UpgradePlan
 from tallystick.wallet.core.display_text import escape_controls
-
-EXIT_WAITING: Final = 3
 
 Keystores = Annotated[
     list[str] | None,
@@ -63,6 +69,7 @@ def set_up_bank(
         bool,
         typer.Option("--reappoint", help="Appoint people again who were removed on the ledger."),
     ] = False,
+    hub_certified: HubCertified = False,
 ) -> None:
     """Set up your bank from bank.toml.
 
@@ -71,10 +78,13 @@ def set_up_bank(
     the command after an interruption and whenever you edit bank.toml. If signatures are missing,
     the command writes setup-approval.json for `tallystick approval sign`.
 
-    Exit codes: 0 if the bank is set up, 1 for an error, 3 if signatures in setup-approval.json or
-    other banks' files are still missing. A screening change that awaits two reviewers, such as
-    `instant_exempt_lists`, gives only a warning. A bad list file is an error, but does not stop a
-    later run's other changes.
+    For a bank of an earlier release, the command only shows the upgrade plan until you pass
+    --hub-certified. That plan can be shown while the earlier release runs.
+
+    Exit codes: 0 if the bank is set up, 1 for an error, 3 if --hub-certified, signatures in
+    setup-approval.json or other banks' files are still missing. A screening change that awaits two
+    reviewers, such as `instant_exempt_lists`, gives only a warning. A bad list file is an error,
+    but does not stop a later run's other changes.
     """
     request = SetupRequest(
         timeout,
@@ -83,6 +93,7 @@ def set_up_bank(
         is_dry_run=dry_run,
         reappoints=reappoint,
         uses_root_keys=root_keys,
+        is_hub_certified=hub_certified,
     )
     status = run_setup(file, request, keystores or (), yes=yes, as_json=as_json)
     raise typer.Exit(EXIT_WAITING if status.startswith("awaiting") else 0)
@@ -96,11 +107,15 @@ def run_setup(
     def report(line: str) -> None:
         typer.echo(escape_controls(line), err=as_json)
 
-    def review(setup: SetupRun, plan: Plan) -> list[KeySigner]:
-        _show_plan(setup, plan, as_json)
+    def review(setup: SetupRun, plan: Plan, upgrade: UpgradePlan | None) -> list[KeySigner]:
+        if upgrade is not None:
+            show_upgrade_plan(upgrade, as_json)
+        if upgrade is None or any(plan):
+            _show_plan(setup, plan, as_json)
         if request.is_dry_run:
             return []
-        if not yes and (plan.unsigned or plan.signed or plan.final):
+        has_changes = upgrade or plan.unsigned or plan.signed or plan.final
+        if has_changes and request.may_change(upgrade) and not yes:
             for warning in (*setup.context.warnings, *setup.context.file.problems):
                 report(f"warning: {warning}")
             confirm_signing()
@@ -134,13 +149,15 @@ def _show_plan(setup: SetupRun, plan: Plan, as_json: bool) -> None:
 
 
 def _show_result(result: SetupResult, as_json: bool) -> None:
-    setup, plan, status, missing = result
+    setup, plan, upgrade, status, missing = result
     context = setup.context
     folder, approval_file = context.folder.path, context.folder.approval_file
     is_unsigned = status == "awaiting_signatures"
     lines = [f"warning: {warning}" for warning in context.warnings]
     if status == "planned":
         lines.append("Nothing was changed.")
+    elif status == "awaiting_confirmation":
+        lines.append(CONFIRMATION_ADVICE)
     elif is_unsigned:
         lines += [
             f"{approval_file} must be signed by {setup.approval.describe_missing()}.",
@@ -159,7 +176,9 @@ def _show_result(result: SetupResult, as_json: bool) -> None:
         lines.append(
             f"{context.display_name} is set up. Its public file is {setup.own_file.public_path}."
         )
-    if status in ("complete", "awaiting_banks") and plan.signed:
+    if status in ("complete", "awaiting_banks") and upgrade is not None:
+        lines.append("The upgrade is confirmed. Start the bank's services with this release.")
+    elif status in ("complete", "awaiting_banks") and plan.signed:
         lines += [
             "Daily work needs no root key, so keep those offline. Each person's token is in tokens/.",
             f"Next: tallystick bank run {quote(str(folder))}",
@@ -167,6 +186,7 @@ def _show_result(result: SetupResult, as_json: bool) -> None:
     document = {
         "status": status,
         "plan": [*plan.unsigned, *plan.signed, *plan.final],
+        "upgrade": build_upgrade_document(upgrade),
         "warnings": context.warnings,
         "accounts": setup.accounts,
         "public_file": str(setup.own_file.public_path),
@@ -177,5 +197,6 @@ def _show_result(result: SetupResult, as_json: bool) -> None:
     text_lines = (escape_controls(part) for line in lines for part in line.split("\n"))
     if context.file.problems:
         typer.echo("\n".join(text_lines), err=as_json)
-        raise CommandError(FAILED if status == "planned" else INCOMPLETE, *context.file.problems)
+        is_unchanged = status in ("planned", "awaiting_confirmation")
+        raise CommandError(FAILED if is_unchanged else INCOMPLETE, *context.file.problems)
     print_result(as_json, document, *text_lines)

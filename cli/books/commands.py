@@ -19,6 +19,13 @@ from tallystick.cli.operator_support.output import (
     print_line,
     print_result,
 )
+from tallystick.cli.operator_support.upgrade_plan import (
+    CONFIRMATION_ADVICE,
+    EXIT_WAITING,
+    HubCertified,
+    build_upgrade_document,
+    show_upgrade_plan,
+)
 from tallystick.common.process_priority import lower_priority
 from tallystick.deploy.bank.books_backup import back_up_books
 from tallystick.deploy.bank.books_session import (
@@ -90,20 +97,34 @@ def follow(
 
 
 @books_app.command("migrate")
-def migrate(config: BooksConfigFile, as_json: Json = False) -> None:
+def migrate(
+    config: BooksConfigFile,
+    gateway: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="The iso.toml of the gateway that uses this database."),
+    ] = None,
+    hub_certified: HubCertified = False,
+    as_json: Json = False,
+) -> None:
     """Create or migrate the schemas of the books database and its encryption key database.
 
-    The previous release's services may keep running, unless the upgrade guide says otherwise.
+    The previous release's services must have stopped. If a gateway of an earlier release has used
+    the database, pass --gateway. The command then only shows the upgrade plan, and exits with 3,
+    until you also pass --hub-certified. A bank with a bank.toml upgrades with `bank setup` instead.
     """
-    from tallystick.services.books.app.migration import migrate_databases
+    from tallystick.deploy.upgrade.standalone import migrate_standalone_bank
 
-    is_complete = asyncio.run(migrate_databases(load_config(config), config))
-    lines = ["The database is ready for this release."]
-    if not is_complete:
-        lines.append(
-            "Run this again once 0.5.0 has stopped, to widen the gateway's message numbers."
-        )
-    print_result(as_json, {"migrated": True, "complete": is_complete}, *lines)
+    show = partial(show_upgrade_plan, as_json=as_json)
+    plan = asyncio.run(migrate_standalone_bank(config, gateway, show, hub_certified=hub_certified))
+    is_migrated = plan is None or hub_certified
+    document = {
+        "migrated": is_migrated,
+        "complete": is_migrated,
+        "upgrade": build_upgrade_document(plan),
+    }
+    message = "The database is ready for this release." if is_migrated else CONFIRMATION_ADVICE
+    print_result(as_json, document, message)
+    raise typer.Exit(0 if is_migrated else EXIT_WAITING)
 
 
 @books_app.command("rebuild")

@@ -8,12 +8,20 @@ from typing import Literal, NamedTuple
 from tallystick.common.errors import OperationalError, format_error
 from tallystick.deploy.bank.monitoring_setup import share_rules
 from tallystick.deploy.bank.setup_run import Plan, SetupRun, Signing, open_setup
+from tallystick.deploy.bank.upgrade_step import (
+    check_bank_upgrade,
+    confirm_bank_upgrade,
+    plan_bank_upgrade,
+)
 from tallystick.deploy.founding.party_folder import KeySigner, PasswordPrompt
+from tallystick.deploy.upgrade.plan import UpgradePlan
 from tallystick.wallet.errors import WalletError
 
-SetupStatus = Literal["planned", "awaiting_signatures", "awaiting_banks", "complete"]
-Review = Callable[[SetupRun, Plan], Sequence[KeySigner]]
-"""Shows a plan, and returns further keys that may sign it. It raises to decline the plan."""
+SetupStatus = Literal[
+    "planned", "awaiting_confirmation", "awaiting_signatures", "awaiting_banks", "complete"
+]
+Review = Callable[[SetupRun, Plan, UpgradePlan | None], Sequence[KeySigner]]
+"""Shows the plans, and returns further keys that may sign. It raises to decline them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +35,11 @@ class SetupRequest:
     is_dry_run: bool = False
     reappoints: bool = False
     uses_root_keys: bool = True
+    is_hub_certified: bool = False
+
+    def may_change(self, upgrade: UpgradePlan | None) -> bool:
+        """Return whether the run goes beyond its plan. An upgrade needs its own confirmation."""
+        return not self.is_dry_run and (upgrade is None or self.is_hub_certified)
 
 
 class SetupResult(NamedTuple):
@@ -34,6 +47,7 @@ class SetupResult(NamedTuple):
 
     setup: SetupRun
     plan: Plan
+    upgrade: UpgradePlan | None
     status: SetupStatus
     missing_banks: list[str]
 
@@ -51,16 +65,36 @@ async def reconcile_bank(
 ) -> SetupResult:
     """Bring a bank in line with its `bank.toml`. `report` receives each completed change."""
     async with open_setup(file, request.password_file, report, request.ask_password) as setup:
-        if not request.is_dry_run:
+        upgrade = await plan_bank_upgrade(setup.store)
+        if request.may_change(upgrade):
             await share_rules(setup.context)
         plan = await setup.plan(reappoint=request.reappoints)
-        signers = () if review is None else review(setup, plan)
+        if upgrade is not None:
+            check_bank_upgrade(setup.context, upgrade, plan)
+        signers = () if review is None else review(setup, plan, upgrade)
+        signing = Signing(signers, request.uses_root_keys)
         if request.is_dry_run:
-            return SetupResult(setup, plan, "planned", plan.missing_banks)
+            return SetupResult(setup, plan, upgrade, "planned", plan.missing_banks)
+        if not request.may_change(upgrade):
+            return SetupResult(setup, plan, upgrade, "awaiting_confirmation", plan.missing_banks)
         try:
-            if not await setup.apply(Signing(signers, request.uses_root_keys)):
-                return SetupResult(setup, plan, "awaiting_signatures", plan.missing_banks)
+            if not await _apply(setup, upgrade, signing):
+                return SetupResult(setup, plan, upgrade, "awaiting_signatures", plan.missing_banks)
             missing = await setup.wait_for_banks(plan.missing_banks, request.timeout_s)
         except (OSError, OperationalError, WalletError) as error:
             raise SetupIncomplete(error) from error
-        return SetupResult(setup, plan, "awaiting_banks" if missing else "complete", missing)
+        status: SetupStatus = "awaiting_banks" if missing else "complete"
+        return SetupResult(setup, plan, upgrade, status, missing)
+
+
+async def _apply(setup: SetupRun, upgrade: UpgradePlan | None, signing: Signing) -> bool:
+    """Make the changes, and return False if signatures are missing.
+
+    The migration locks the previous release out, and this one starts only after a complete set-up.
+    So the database is not migrated until every signature is at hand.
+    """
+    if upgrade is not None:
+        if await setup.collect_signatures(signing):
+            return False
+        await confirm_bank_upgrade(setup.store, upgrade)
+    return await setup.apply(signing)

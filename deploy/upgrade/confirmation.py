@@ -1,0 +1,37 @@
+"""Carries out a confirmed upgrade: migrates the databases, and records the confirmation."""
+
+import fcntl
+from contextlib import suppress
+from pathlib import Path
+
+from tallystick.common.clock import unix_ms
+from tallystick.common.errors import OperationalError
+from tallystick.deploy.upgrade.plan import UpgradePlan
+from tallystick.services.books.backup.key_reconciliation import prepare_databases
+from tallystick.services.database.migration_runner import has_pending_migrations
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.upgrade_confirmation import record_confirmation
+from tallystick.services.iso.instance import LOCK_FILE
+
+
+async def confirm_upgrade(books: Books, plan: UpgradePlan) -> None:
+    """Migrate and confirm. It can be repeated after an interruption.
+
+    Raises `OperationalError`, and changes nothing, while an earlier release's service runs.
+    """
+    if await books.database.write(has_pending_migrations):
+        _require_stopped_gateway(plan.gateway_folder)
+    await prepare_databases(books)
+    await books.database.write_durably(record_confirmation, unix_ms())
+
+
+def _require_stopped_gateway(folder: Path) -> None:
+    """The migration's own check misses a gateway on SQLite, which holds no lease."""
+    with suppress(FileNotFoundError), (folder / LOCK_FILE).open("rb") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise OperationalError(
+                f"a gateway of an earlier release is using {folder}; stop all of the bank's "
+                "services on every instance, and try again"
+            ) from None

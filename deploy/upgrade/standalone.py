@@ -1,0 +1,114 @@
+"""The upgrade of a bank whose settings are handwritten, because it has no `bank.toml`."""
+
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+
+from sqlalchemy import Connection, inspect
+
+from tallystick.common.errors import OperationalError
+from tallystick.deploy.upgrade.confirmation import confirm_upgrade
+from tallystick.deploy.upgrade.plan import UpgradePlan, plan_upgrade
+from tallystick.network.wire.ids import ParticipantId
+from tallystick.server.config import ConfigError
+from tallystick.services.books.app.migration import migrate_databases
+from tallystick.services.compliance.screening.signed_log import read_policy
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.tables.screening import LISTS
+from tallystick.services.database.upgrade_confirmation import (
+    is_confirmation_due,
+    require_confirmation,
+)
+from tallystick.services.iso.config import IsoConfig, load_unconfirmed_config
+from tallystick.services.iso.delivery.local_identity import LocalGateway
+from tallystick.services.iso.identity import resolve_identity
+from tallystick.services.iso.ledger_access import open_wallet
+from tallystick.services.iso.required_switches import find_missing_switches
+from tallystick.services.personal_data.vault import open_vault
+from tallystick.services.runtime.books_config import load_config
+from tallystick.services.runtime.books_database import open_books_reader
+from tallystick.services.sql.connections import require_primary
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.required_level import REQUIRED_LEVEL, describe_required_upgrade
+from tallystick.wallet.errors import WalletError
+
+
+async def migrate_standalone_bank(
+    config: Path,
+    gateway_file: Path | None,
+    show: Callable[[UpgradePlan], None],
+    *,
+    hub_certified: bool,
+) -> UpgradePlan | None:
+    """Migrate the databases of the books.toml `config`, unless a confirmation stays due.
+
+    If one is due, show its plan first and return it. Raises `OperationalError`, before any change,
+    for whatever would keep the gateway from starting.
+    """
+    settings = load_config(config)
+    books, plan = open_books_reader(settings, config), None
+    try:
+        if gateway_file is None:
+            await books.database.write(require_confirmation)
+        elif await books.database.write(is_confirmation_due):
+            gateway = _load_gateway(gateway_file, config)
+            with closing(open_vault(settings, config)) as books.vault, require_primary():
+                async with open_wallet(gateway, settings) as wallet:
+                    await _require_level(wallet)
+                    plan = await _build_plan(wallet, books, gateway)
+                show(plan)
+                _require_switches(gateway, gateway_file)
+                if not hub_certified:
+                    return plan
+                await confirm_upgrade(books, plan)
+    finally:
+        await books.database.close()
+    await migrate_databases(settings, config)
+    return plan
+
+
+def _require_switches(gateway: IsoConfig, file: Path) -> None:
+    if missing := find_missing_switches(gateway):
+        lines = ", ".join(f"`{name} = true`" for name in missing)
+        problem = f"once your hub is certified, set {lines} above the first table, and try again"
+        raise ConfigError(file, [problem])
+
+
+def _load_gateway(file: Path, books_config: Path) -> IsoConfig:
+    gateway = load_unconfirmed_config(file)
+    if gateway.books.resolve() != books_config.resolve():
+        raise ConfigError(file, [f"books: names {gateway.books}, but --config is {books_config}"])
+    return gateway
+
+
+async def _require_level(wallet: Wallet) -> None:
+    try:
+        level = (await wallet.level()).level
+    except WalletError as error:
+        raise OperationalError(f"cannot read the network's protocol level: {error}") from None
+    if level < REQUIRED_LEVEL:
+        raise OperationalError(describe_required_upgrade(level))
+
+
+async def _build_plan(wallet: Wallet, books: Books, gateway: IsoConfig) -> UpgradePlan:
+    account = wallet.account if gateway.account else None
+    bank = ParticipantId((await resolve_identity(wallet, account, None)).bank)
+    plan = await plan_upgrade(wallet, books, gateway, bank)
+    if await books.database.read(_lacks_signed_log, bank):
+        plan.follow_up.append(
+            "The bank's screening decisions are not signed, so no clearance counts. After the "
+            "migration and before you start the services, run `tallystick fraud screening "
+            "set-reviewers`. It starts the signed log, and takes over the cleared hits."
+        )
+    try:
+        LocalGateway(gateway.card, gateway.card_keys)
+    except OperationalError as error:
+        plan.follow_up.append(f"After the migration, the gateway will not start: {error}.")
+    return plan
+
+
+def _lacks_signed_log(connection: Connection, bank: int) -> bool:
+    if not inspect(connection).has_table(LISTS.name):
+        return False
+    has_lists = connection.scalar(LISTS.select().filter_by(bank=bank).exists().select())
+    return bool(has_lists) and not read_policy(connection, bank).is_started
