@@ -7,7 +7,7 @@ import signal
 import tomllib
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from secrets import token_hex
@@ -37,7 +37,7 @@ from tallystick.services.iso.commands import open_gateway_admin
 from tallystick.services.iso.config import load_config as load_hub
 from tallystick.services.iso.service import open_gateway
 from tallystick.services.personal_data.payee_directory import add_payees
-from tallystick.services.personal_data.payee_entry import build_payee
+from tallystick.services.personal_data.payee_entry import Payee, build_payee
 from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.services.runtime.books_config import load_config
@@ -184,8 +184,8 @@ class LocalGateway:
         )
 
     async def create_store(self, peers: Sequence["LocalGateway"], height: int) -> None:
-        """Create the store with the ledger's first `height` blocks, and the descriptor. The payee
-        directory has the settlement accounts of `peers`, and the other banks' root accounts.
+        """Create the store with the ledger's first `height` blocks. The payee directory has the
+        settlement accounts of `peers`, and the other banks' root accounts.
         """
         accounts = {name: bytes.fromhex(id_) for name, id_ in self.network.root_accounts.items()}
         accounts |= {peer.bank: peer.account for peer in peers}
@@ -194,17 +194,20 @@ class LocalGateway:
             for name, bic in self.bics.items()
             if name in accounts
         ]
-        vault = open_vault(load_config(self.books), self.books)
-        try:
+        async with open_store(self.books) as books:
+            await books.database.write_durably(initialize_books, books.genesis)
+            await books.database.write_durably(migrate)
+        await self.add_payees(banks)
+        await index_blocks(self.books, height)
+
+    async def add_payees(self, payees: Sequence[Payee]) -> None:
+        with closing(open_vault(load_config(self.books), self.books)) as vault:
             async with open_store(self.books) as books:
                 write = books.database.write_durably
-                await write(initialize_books, books.genesis)
-                await write(migrate)
                 await write(pair_with_key_database, vault)
-                await write(add_payees, vault, self._bank_id, banks, [], "localnet", 1)
-        finally:
-            vault.close()
-        await index_blocks(self.books, height)
+                await write(add_payees, vault, self._bank_id, payees, [], "localnet", 1)
+
+    async def create_descriptor(self) -> None:
         signer = load_root_signer(self.network, self.bank)
         async with open_gateway_admin(load_hub(self.config)) as admin:
             address = f"https://127.0.0.1:{self.port}"
@@ -228,17 +231,19 @@ class LocalGateway:
 
     def start(self) -> None:
         """Start the services that are not running, and wait until the gateway accepts messages."""
-        if self.following is None or not self.following.is_running:
-            self.following = self._launch("books", "follow", self.books)
-        if self.screening is None:
-            asyncio.run(self.import_list())
-        if self.screening is None or not self.screening.is_running:
-            self.screening = self._launch("fraud", "run", self.folder / "fraud.toml")
+        self.start_books_and_screening()
         command = [*self.program, "iso", "run", "--config", str(self.config), "--json"]
         self.process = ChildProcess.start(
             "the ISO 20022 gateway", command, self.folder / "hub.log", announces=True
         )
         self.process.wait_for_announcement()
+
+    def start_books_and_screening(self) -> None:
+        if self.following is None or not self.following.is_running:
+            self.following = self._launch("books", "follow", self.books)
+        if self.screening is None or not self.screening.is_running:
+            asyncio.run(self.import_list())
+            self.screening = self._launch("fraud", "run", self.folder / "fraud.toml")
 
     def _launch(self, service: str, verb: str, config: Path) -> ChildProcess:
         command = [*self.program, service, verb, "--config", str(config)]
@@ -300,6 +305,7 @@ def set_up_gateways(*gateways: LocalGateway) -> None:
         height = wallet.balance(confirmed=True).height
     for gateway in gateways:
         asyncio.run(gateway.create_store(gateways, height))
+        asyncio.run(gateway.create_descriptor())
     for gateway in gateways:
         asyncio.run(gateway.trust([peer for peer in gateways if peer is not gateway]))
 

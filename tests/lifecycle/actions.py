@@ -52,7 +52,7 @@ def _end_pending(
     harness: "LifecycleHarness", action: Action, sender: "Sender", payment: Payment
 ) -> None:
     reviewer, order, payee = harness.reviewer, payment.history.order, payment.payees[0]
-    reference = reviewer.resolve(payment.payer.id, payment.id).reference
+    reference = reviewer.fetch_outcome(payment.payer.id, payment.id).reference
     payment.digest = reference.digest
     match action:
         case "release":

@@ -1,32 +1,22 @@
 """The sender that pays with pacs.008, cancels with camt.056, and checks with pacs.028.
 
 A gateway pays from one account, so each payment has a gateway of its own. It is started again for
-every message, and its responses are pacs.002 and camt.029 files.
+every message, and its responses are pacs.002 and camt.029 files. The payee's bank has one gateway.
 """
 
-import asyncio
 import shutil
-from pathlib import Path
+from dataclasses import replace
 from typing import ClassVar
 
-from localnet.gateway import LocalGateway
-from localnet.waiting import wait_until_async
-from tallystick.network.wire.errors import Refused
-from tallystick.services.books.sync.block_follower import follow
-from tallystick.services.database.read_snapshot import Books
-from tallystick.services.personal_data.payee_directory import add_payees
+from localnet.gateway import LocalGateway, index_blocks, set_up_gateways
+from tallystick.hub import build_iban
 from tallystick.services.personal_data.payee_entry import build_payee
-from tallystick.services.personal_data.vault import open_vault
-from tallystick.services.runtime.books_config import load_config
-from tallystick.services.runtime.books_database import open_books
-from tests.e2e.gateway.stepped_gateway import build_message, run_gateway
-from tests.lifecycle.harness import PAYER_BANK, LifecycleHarness
-from tests.lifecycle.histories import ASSET
+from tests.e2e.gateway.stepped_gateway import PAYEE_IBAN, build_message, run_gateway
+from tests.lifecycle.harness import PAYEE_BANK, PAYER_BANK, LifecycleHarness
+from tests.lifecycle.histories import ASSET, History
 from tests.lifecycle.senders import Sender
 from tests.lifecycle.views import Outcome, Payment, format_decimal
 
-PAYEE_IBAN = "FR1420041010050500013M02606"
-"""The creditor account of the sample messages."""
 OUTCOMES = {
     "ACSC": ("settled", None),
     "PDNG": ("held", "A_PERSON_DECIDES"),
@@ -65,6 +55,22 @@ class PacsSender(Sender):
     _last_responses = ""
     """The XML of the latest responses."""
 
+    def __init__(self, harness: LifecycleHarness) -> None:
+        """Set up the gateways before any history assigns the settlement account's role."""
+        super().__init__(harness)
+        self._payer, self._payee = (
+            LocalGateway(harness.sites[bank].files, bank) for bank in (PAYER_BANK, PAYEE_BANK)
+        )
+        set_up_gateways(self._payer, self._payee)
+        harness.stack.enter_context(self._payee.receiving())
+        self._ibans: dict[bytes, str] = {}
+        """The IBAN under which both banks list each payee's account."""
+
+    @classmethod
+    def supports(cls, history: History) -> bool:
+        """A gateway lets every payment be held, so none is declined for needing a review."""
+        return super().supports(history) and history.name != "declined for review"
+
     def send(self, payment: Payment) -> Outcome:
         (code,) = self._exchange(payment, "pacs.008.001.08")
         return parse_outcome(code, self._last_responses)
@@ -79,66 +85,36 @@ class PacsSender(Sender):
 
     def _exchange(self, payment: Payment, name: str) -> list[str]:
         """Submit a message about the payment, and return the codes of the responses."""
-        order = payment.history.order
-        gateway_dir = self.harness.get_or_create(_create_gateway_dir, payment.payees[0].id)
+        order, payee = payment.history.order, payment.payees[0].id
+        gateway = replace(self._payer, home=self._payer.folder.with_name(payee.hex()))
+        if payee not in self._ibans:
+            self.harness.run(self._create_gateway(gateway, payee))
         text = build_message(self.harness.uetrs[payment.id], name, format_decimal(*order.amounts))
-        text = text.replace('Ccy="EUR"', f'Ccy="{ASSET}"')
-        settings = {"may_wait": order.may_wait, "hold_for_s": order.valid_for_s or 0}
-        if order.valid_for_s and not order.may_wait:  # the deadline of a queued payment
-            settings |= {"hold_for_s": 0, "queue_for_s": order.valid_for_s}
+        text = text.replace('Ccy="EUR"', f'Ccy="{ASSET}"').replace(PAYEE_IBAN, self._ibans[payee])
+        keys = self._payer.network.folder / "wallets"
+        settings = {
+            "account": payment.payer.id.hex(),
+            "keystore": keys / f"{PAYER_BANK}.keystore.json",
+            "password": keys / f"{PAYER_BANK}.password",
+            "hold_for_s": order.valid_for_s or 0,
+        }
 
         async def submit_message() -> list[str]:
-            async with run_gateway(
-                gateway_dir, account=payment.payer.id.hex(), **settings
-            ) as gateway:
-                codes = await gateway.answers(text)
-                self._last_responses = "".join(gateway.responses)
+            async with run_gateway(gateway.folder, **settings) as hub:
+                codes = await hub.answers(text)
+                self._last_responses = "".join(hub.responses)
                 return codes
 
         return self.harness.run(submit_message())
 
-
-def _create_template_gateway(harness: LifecycleHarness) -> Path:
-    """Return the folder of a gateway that has never run, and whose books have all accounts."""
-    site = harness.sites[PAYER_BANK]
-    gateway = LocalGateway(
-        site.files, PAYER_BANK, passes=False, books_template=site.books_config.parent
-    )
-    gateway.create_config()
-    height = harness.reviewer.balance(confirmed=True).height
-
-    async def catch_up() -> None:
-        config = load_config(gateway.books)
-        database, stopping = open_books(config, gateway.books), asyncio.Event()
-        books = Books(database, site.file.genesis)
-        follow_task = asyncio.create_task(follow(config, database, stopping))
-        await wait_until_async(
-            lambda: books.run_query(lambda snapshot: snapshot.as_of.height >= height),
-            ignoring=Refused,  # the books have no block yet
-        )
-        stopping.set()
-        await follow_task
-        await database.close()
-
-    harness.run(catch_up())
-    return gateway.folder
-
-
-def _create_gateway_dir(harness: LifecycleHarness, payee: bytes) -> Path:
-    """Return the folder of a new gateway whose directory maps `PAYEE_IBAN` to this account."""
-    template = harness.get_or_create(_create_template_gateway)
-    gateway_dir = Path(shutil.copytree(template, template.with_name(payee.hex())))
-
-    async def register_payee() -> None:
-        source = gateway_dir / "books.toml"
-        config = load_config(source)
-        vault, database = open_vault(config, source), open_books(config, source)
-        entries = [build_payee("Boulangerie Petit", payee, iban=PAYEE_IBAN)]
-        await database.write_durably(
-            add_payees, vault, harness.bank_ids[PAYER_BANK], entries, [], "lifecycle", 1
-        )
-        await database.close()
-        vault.close()
-
-    harness.run(register_payee())
-    return gateway_dir
+    async def _create_gateway(self, gateway: LocalGateway, payee: bytes) -> None:
+        """Copy the gateway that has never run, and list the payee's account at both banks."""
+        if not self._ibans:  # all accounts are open by now
+            async with self.harness.connect(PAYER_BANK) as bank:
+                height = (await bank.balance(confirmed=True)).height
+            for local in self._payer, self._payee:
+                await index_blocks(local.books, height)
+        shutil.copytree(self._payer.folder, gateway.folder)
+        iban = self._ibans[payee] = build_iban("FR", f"{len(self._ibans):023}")
+        for local in gateway, self._payee:
+            await local.add_payees([build_payee("Boulangerie Petit", payee, iban=iban)])

@@ -90,7 +90,7 @@ class Site:
         key = LocalSigner.generate()
         with self.open_wallet(self.get_role_account("officer")) as bank:
             account = bank.open_account([key.key], tier=1).opened
-            assert bank.appoint([account])
+            assert bank.set_reviewers([account])
         return BlockingWallet.connect(self.file, key, account, self.token)
 
     def appoint_settlement_account(self, account: AccountId) -> None:
@@ -273,7 +273,7 @@ class LifecycleHarness:
 
     def prepare_network(self) -> None:
         """Set the limits that the table assumes."""
-        assert self.get_role_wallet(ISSUER, "issuer").change(POLICY)
+        assert self.get_role_wallet(ISSUER, "issuer").apply_change(POLICY)
         self.reviewer = self.stack.enter_context(self.sites[PAYER_BANK].open_reviewer_wallet())
 
     def prepare_payments(
@@ -353,7 +353,7 @@ class LifecycleHarness:
 
 
 async def _fetch_account_record(wallet: Wallet, account: AccountId) -> ProvenRecord:
-    return await wallet.record(f"account/{account.hex()}")
+    return await wallet.state_record(f"account/{account.hex()}")
 
 
 def open_site_books(harness: LifecycleHarness, site: Site) -> Books:

@@ -8,8 +8,8 @@ from dataclasses import dataclass, replace
 from typing import Literal, NamedTuple
 
 ASSET = "USD"
-LIMITS = {"one_payment": "100.00", "in_24_hours": "1000.00", "people_decide": "5000.00"}
-"""A payment above `one_payment` is held if it may wait, up to `people_decide`."""
+LIMITS = {"one_payment": "100.00", "in_24_hours": "1000.00", "review_limit": "5000.00"}
+"""A payment above `one_payment` is held if it may wait, up to `review_limit`."""
 
 ROWS_TIER = 2
 _SENT = {"asset": ASSET, "tier": ROWS_TIER, "measure": "amount sent", "per": "payment"}
@@ -23,7 +23,7 @@ POLICY = {
         {**_SENT, "per": "month", "threshold": "3000.00", "action": "reject", "visible": True},
     ],
 }
-"""Tier 1 has the limits of protocol level 3. `ROWS_TIER` has a hidden row and a visible one."""
+"""Tier 1 has plain limits. `ROWS_TIER` has a hidden row and a visible one."""
 
 Kind = Literal["payment", "authorization", "deal", "queue", "redemption", "seizure"]
 Action = Literal[
@@ -292,7 +292,6 @@ CONTROL_HISTORIES = (
         payees=(received_steps(919_19),),
     ),
 )
-"""Protocol level 4."""
 
 INSTRUCTION_HISTORIES = (
     History(
@@ -374,7 +373,6 @@ INSTRUCTION_HISTORIES = (
         payees=(),
     ),
 )
-"""Protocol level 5."""
 
 QUEUE_HISTORIES = (
     History(
@@ -415,6 +413,5 @@ QUEUE_HISTORIES = (
         payer=(queued_step(32_32), Step("expired", "NOT_FUNDED", 32_32)),
     ),
 )
-"""Protocol level 6."""
 
 SLOW_HISTORIES = (*CONTROL_HISTORIES, *INSTRUCTION_HISTORIES, *QUEUE_HISTORIES)

@@ -314,7 +314,7 @@ def javascript_verifier(harness: LifecycleHarness, payment: Payment) -> Verdict:
 
 @register_reader("answers")
 def sdk_answers(harness: LifecycleHarness, payment: Payment) -> PaymentFlags:
-    outcome = harness.get_wallet(payment.sender).resolve(payment.sender.id, payment.id)
+    outcome = harness.get_wallet(payment.sender).fetch_outcome(payment.sender.id, payment.id)
     return PaymentFlags(outcome.paid, outcome.reserved)
 
 
@@ -372,7 +372,10 @@ def cli_answers(harness: LifecycleHarness, payment: Payment) -> PaymentFlags:
 def proven_statement(harness: LifecycleHarness, account: Account) -> tuple[int, int, int]:
     """The books service stores a proof only twice a day, so the test supplies both."""
     wallet, database = harness.get_wallet(account), harness.get_books(account.bank).database
-    records = harness.opening_records[account.id], wallet.record(f"account/{account.id.hex()}")
+    records = (
+        harness.opening_records[account.id],
+        wallet.state_record(f"account/{account.id.hex()}"),
+    )
     first, last = (proof_record.block.header.height for proof_record in records)
     wait_until_replicated()
     harness.run(database.write_durably(enable_proofs, account.id, records[1].block.header.time_ms))

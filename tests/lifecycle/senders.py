@@ -65,7 +65,9 @@ class Sender:
 
     def _resolve_reference(self, payment: Payment) -> outcomes.Reference:
         return (
-            self.harness.get_wallet(payment.payer).resolve(payment.payer.id, payment.id).reference
+            self.harness.get_wallet(payment.payer)
+            .fetch_outcome(payment.payer.id, payment.id)
+            .reference
         )
 
 
@@ -98,7 +100,7 @@ class SdkSender(Sender):
             ),
             "redemption": lambda leg: wallet.redeem(*leg[1:], id=payment.id),
             "payment": lambda leg: wallet.pay(
-                *leg, id=payment.id, may_wait=order.may_wait, valid_for_s=order.valid_for_s
+                *leg, id=payment.id, allow_hold=order.may_wait, valid_for_s=order.valid_for_s
             ),
         }
         return calls[order.kind](single_leg_args(payment))
@@ -110,7 +112,7 @@ class SdkSender(Sender):
 
     def outcome(self, payment: Payment) -> Outcome:
         return self._convert_outcome(
-            self.harness.get_wallet(payment.sender).resolve(payment.sender.id, payment.id)
+            self.harness.get_wallet(payment.sender).fetch_outcome(payment.sender.id, payment.id)
         )
 
     def _convert_outcome(self, outcome: outcomes.ReceiptOutcome) -> Outcome:
@@ -164,7 +166,7 @@ class CliSender(Sender):
         if payment.history.order.kind == "queue":
             self._run_successfully(payment.payer, "queue", "cancel", payment.id.hex())
         else:
-            self._run_successfully(payment.payer, "waiting", "cancel", payment.digest.hex())
+            self._run_successfully(payment.payer, "holds", "cancel", payment.digest.hex())
 
     def capture(self, payment: Payment, amount: str) -> None:
         args = "capture", self._find_authorization(payment), amount

@@ -1,4 +1,4 @@
-"""The conformance test for the further histories of protocol levels 4 to 6."""
+"""The conformance test for the histories of controls, instructions and queues."""
 
 from collections.abc import Iterator
 

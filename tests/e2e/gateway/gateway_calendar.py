@@ -50,7 +50,7 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GatewayNetwork]:
     with run_gateway_network(folder, parameters=parameters) as network:
         network.start_books()
         for bank, currency in (("bank-a", "EUR"), ("bank-a", "USD"), ("bank-b", "EUR")):
-            network.fund(network.account(bank), "100.00", currency)
+            network.fund(network.settlement(bank), "100.00", currency)
         with network.blocking_wallet("central-bank") as issuer:
             for currency, cutoff_h in (("EUR", 2), ("USD", -1)):
                 days = [business_day(0, -2, cutoff_h, 3), business_day(1, 4, 5, 6)]

@@ -13,8 +13,12 @@ from localnet.gateway import LocalGateway
 from localnet.waiting import TIMEOUT_S
 from tallystick.network.transport.https_client import pinned_tls_context
 from tallystick.services.compliance.screening.lists import ListVersion, activate_list
+from tallystick.services.personal_data.payee_entry import build_payee
 from tests.e2e.gateway.gateway_network import run_gateway_network
 from tests.e2e.gateway.stepped_gateway import run_gateway
+
+CUSTOMER_IBAN = "DE02120300000000202051"
+"""Bank-a's payee directory lists a ledger account of its own customer for it."""
 
 
 @pytest.fixture(scope="module")
@@ -22,7 +26,13 @@ def payer(tmp_path_factory):
     """Yield bank-a's gateway, which is not running."""
     with run_gateway_network(tmp_path_factory.mktemp("gateway-pair") / "network") as net:
         net.fund(net.settlement("bank-a"), "100000.00", "EUR")
-        yield net.gateways["bank-a"]
+        gateway, customer = (
+            net.gateways["bank-a"],
+            net.open_account("bank-a", net.signer("bank-a"), 2),
+        )
+        asyncio.run(net.index(gateway.folder))
+        asyncio.run(gateway.add_payees([build_payee("Boulangerie", customer, iban=CUSTOMER_IBAN)]))
+        yield gateway
 
 
 @asynccontextmanager

@@ -29,6 +29,9 @@ from tallystick.testing import RunningNetwork
 from tests.e2e.gateway.gateway_network import GatewayNetwork
 from tests.unit.network.iso20022.samples import UETR, agent_xml, sample_document
 
+PAYEE_IBAN = "FR1420041010050500013M02606"
+"""The creditor account of the sample messages."""
+
 
 def build_message(uetr: str, name: str = "pacs.008.001.08", amount: str = "1.00") -> str:
     return sample_document(name).replace(UETR, uetr).replace("1250.75", amount)

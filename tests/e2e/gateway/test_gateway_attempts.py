@@ -221,7 +221,7 @@ async def test_recall_of_a_settled_later_attempt_is_not_confirmed(net, new_gatew
     async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(payment_on(uetr, -1), payment_on(uetr, 0)) == ["ACSC", "RJCT TM01"]
     async with run_gateway(new_gateway_dir()) as hub:
-        assert await hub.answers(about(uetr, RECALL)) == ["RJCR NARR"]
+        assert await hub.answers(about(uetr, RECALL)) == ["PDCR"]
 
 
 async def test_retry_for_next_business_date_is_pending_after_cutoff_rejection(
@@ -438,7 +438,7 @@ async def test_resend_that_adds_or_drops_uetr_is_paid_once(
             # Neither form of the recall may cancel the resend in place of the settled payment.
             recalls = sepa_about(RECALL, txid), about(uetr, RECALL)
             statuses = await hub.answers(sepa_payment(txid, second), *recalls)
-            assert statuses == ["ACSC", "RJCR NARR", "RJCR NARR"]
+            assert statuses == ["ACSC", "PDCR", "PDCR"]
             assert await hub.answers(about(uetr, STATUS)) == ["ACSC"]
             status = await hub.answers(sepa_about(STATUS, txid))
             assert status == ["ACSC" if adds_uetr or folder == gateway_dir else "PDNG"]
@@ -461,7 +461,7 @@ async def test_reused_transaction_id_is_rejected_after_any_restore(
         async with run_gateway(folder) as hub:
             assert await hub.answers(other_creditor, with_uetr) == ["AM05"] * 2
             assert await hub.answers(sepa_about(STATUS, txid)) == ["ACSC"]
-            assert await hub.answers(about(uetr, RECALL)) == ["RJCR NARR"]
+            assert await hub.answers(about(uetr, RECALL)) == ["PDCR"]
     for offset, status in ((1, "AM05"), (0, "ACSC")):
         async with run_gateway(new_gateway_dir()) as hub:
             assert await hub.answers(sepa_payment(txid, offset=offset)) == [status]
@@ -475,7 +475,7 @@ async def test_payments_with_their_own_uetrs_may_share_a_transaction_id(net, new
         assert await hub.answers(rejected) == ["RJCT TM01"]
         assert await hub.answers(sepa_payment(txid, str(uuid.uuid4()))) == ["ACSC"]
         assert await hub.answers(sepa_payment(txid, None, -1)) == ["AM05"]
-        assert await hub.answers(sepa_about(RECALL, txid)) == ["RJCR NARR"]
+        assert await hub.answers(sepa_about(RECALL, txid)) == ["PDCR"]
     assert await fetch_payee_balance(net) == before + 1_00
 
 

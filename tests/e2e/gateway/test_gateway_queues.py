@@ -153,7 +153,7 @@ async def test_recall_racing_with_settlement_is_rejected(net, gateway_dir, uetr,
             return await cancel(*args, **kwargs)
 
         monkeypatch.setattr(wallet, "cancel", cancel_after_settlement)
-        assert await gateway.answers(build_message(uetr, RECALL)) == ["ACSC", "RJCR NARR"]
+        assert await gateway.answers(build_message(uetr, RECALL)) == ["ACSC", "PDCR"]
 
 
 async def test_queued_payment_expires_at_reject_time(net, clock, gateway_dir, backup, uetr):

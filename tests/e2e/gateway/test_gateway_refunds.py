@@ -32,6 +32,7 @@ from tallystick.services.iso.status.markers import MissedDate
 from tallystick.services.iso.store.message_store import read_backlog
 from tallystick.services.iso.store.store_ownership import owner
 from tallystick.services.runtime.books_config import load_config
+from tests.books.reviewers import clear_signed
 from tests.e2e.gateway.gateway_calendar import (
     BANK,
     CUSTOMER,
@@ -90,6 +91,10 @@ class ScreeningBank(GatewayDriver):
 
         await self.database.write(decide_hits)
         return await self.process_messages()
+
+    async def clear(self) -> list[str]:
+        vault = self.gateway.worker._parts.vault
+        return await self.decide(lambda connection, *hit: clear_signed(connection, vault, *hit))
 
 
 @asynccontextmanager
@@ -164,7 +169,7 @@ async def test_confirmed_hit_gives_blck_until_officers_release_it(net, new_gatew
         assert await restored.answers(payment, about(uetr, STATUS)) == ["PDNG"] * 2
         assert await restored.screen() + await restored.decide(hits.confirm_hit) == ["BLCK"]
     async with run_bank(folder) as hub:
-        assert await hub.decide(hits.clear_hit) == ["RJCT RC04"]
+        assert await hub.clear() == ["RJCT RC04"]
         assert await hub.answers(about(uetr, STATUS)) == ["RJCT RC04"]
 
 
@@ -178,7 +183,7 @@ async def test_failed_instant_payment_is_blocked_until_it_is_clear(
             "BLCK"
         ]
         assert await hub.screen() == ([] if is_listed else ["RJCT AB06"])
-        assert await hub.decide(hits.clear_hit) == (["RJCT AB06"] if is_listed else [])
+        assert await hub.clear() == (["RJCT AB06"] if is_listed else [])
 
 
 async def test_later_attempt_with_other_names_inherits_the_block(new_gateway_dir, uetr):
@@ -186,7 +191,7 @@ async def test_later_attempt_with_other_names_inherits_the_block(new_gateway_dir
         assert await hub.answers(name_listed_creditor(payment_on(uetr, -2))) == ["PDNG"]
         assert await hub.screen() + await hub.decide(hits.confirm_hit) == ["BLCK"]
         assert await hub.answers(payment_on(uetr, -1)) + await hub.screen() == ["BLCK"]
-        assert await hub.decide(hits.clear_hit) + await hub.screen() == ["RJCT TM01"] * 2
+        assert await hub.clear() + await hub.screen() == ["RJCT TM01"] * 2
 
 
 async def test_paid_attempt_is_not_blocked_by_a_hit_after_a_restore(new_gateway_dir, uetr):
@@ -199,20 +204,6 @@ async def test_paid_attempt_is_not_blocked_by_a_hit_after_a_restore(new_gateway_
         assert await hub.answers(first) == ["BLCK"]
         execute_sql(hub.config.parent, "DELETE FROM iso_messages WHERE state = 3")
         assert await hub.answers(about(uetr, STATUS)) == ["ACSC"]
-
-
-async def test_rejections_from_before_the_setting_are_not_repeated(net, new_gateway_dir, uetr):
-    folder, duplicate = new_gateway_dir(), payment_on(uetr, 0)
-    payment = name_unknown_bank(name_listed_creditor(duplicate))
-    async with run_bank(folder, safe_refunds=False) as hub:
-        assert await hub.answers(payment) + await hub.screen() == ["PDNG"]
-        assert await hub.decide(hits.confirm_hit) == ["RJCT RC04"]
-        assert await hub.answers(duplicate) == ["OLD"]
-    async with run_bank(folder) as hub, serve(hub, net.gateways["bank-a"].hub_token) as call:
-        assert "<TxSts>BLCK<" in await call(body=payment)
-        assert re.search(
-            f"<Ref>M-1<.*<RjctgPtyRsn>AM05<.*<ErrLctn>{uetr}<", await call(body=duplicate)
-        )
 
 
 async def test_duplicate_does_not_unblock_a_payment_whose_message_is_lost(

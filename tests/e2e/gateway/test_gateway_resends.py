@@ -5,7 +5,6 @@ import json
 import re
 import uuid
 from contextlib import asynccontextmanager
-from functools import partial
 from unittest.mock import AsyncMock
 
 import pytest
@@ -23,36 +22,40 @@ from tallystick.services.iso.store.message_store import read_backlog
 from tallystick.services.iso.store.unproven_messages import BACKLOG_MS_MAX
 from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.client import Wallet
-from tests.books.postgres import server
-from tests.e2e.gateway.gateway_pair import payer, serve_payer
-from tests.e2e.gateway.stepped_gateway import build_message, execute_sql
-from tests.e2e.gateway.upgrading_bank import pay_during_upgrade
+from tests.e2e.gateway.gateway_pair import CUSTOMER_IBAN, payer, serve_payer
+from tests.e2e.gateway.stepped_gateway import PAYEE_IBAN, build_message, execute_sql
 
-__all__ = ["payer", "server"]
+__all__ = ["payer"]
 
 
 @pytest.fixture
 def restore(payer, tmp_path, monkeypatch):
-    """Return a function that starts a gateway with an empty store. It pays with transfers."""
+    """Return a function that starts a gateway with an empty store. It pays with transfers,
+    as for instant payments, so that the payment itself has no fingerprint.
+    """
 
     async def compute_terms(self, message, asset, now_ms):
         return SigningTerms(now_ms, self.valid_for_ms, may_hold=False)
 
     @asynccontextmanager
-    async def start(**settings):
+    async def start():
         folder = tmp_path / uuid.uuid4().hex
-        async with serve_payer(payer, folder, works=False, **settings) as (hub, _):
-            if sender := hub.gateway.worker._parts.processor._sender:
-                sender._payments._wait_s = TIMEOUT_S
+        async with serve_payer(payer, folder, works=False) as (hub, _):
+            hub.gateway.worker._parts.processor._sender._payments._wait_s = TIMEOUT_S
             yield hub
 
     monkeypatch.setattr(PaymentSigner, "compute_terms", compute_terms)
     return start
 
 
-def build_messages() -> tuple[str, str, str]:
-    """Return a payment, a different one with its UETR, and a status request."""
+def build_messages(is_internal: bool = False) -> tuple[str, str, str]:
+    """Return a payment, a different one with its UETR, and a status request.
+
+    An internal payment goes to a customer's ledger account, so no other bank has its message.
+    """
     paid = build_message(uetr := str(uuid.uuid4()))
+    if is_internal:
+        paid = paid.replace("BANKFRPP", "BANKDEFF").replace(PAYEE_IBAN, CUSTOMER_IBAN)
     other = paid.replace("Boulangerie", "Boucherie").replace("M-1", "M-9")
     return paid, other, build_message(uetr, "pacs.028.001.03")
 
@@ -62,11 +65,11 @@ def find_uetr(text: str) -> str:
 
 
 async def test_marker_identifies_the_message_of_a_transfer(restore):
-    paid, other, request = build_messages()
-    async with restore(hand_over=False) as hub:
+    paid, other, request = build_messages(is_internal=True)
+    async with restore() as hub:
         assert await hub.answers(paid) == ["ACSC"]
-    async with restore(hand_over=False) as hub:
-        assert await hub.answers(other) == ["RJCT AM05"]
+    async with restore() as hub:
+        assert await hub.answers(other) == ["AM05"]
         assert await hub.answers(request) == ["ACSC"]
         assert await hub.answers(paid) == ["ACSC"]
 
@@ -75,15 +78,15 @@ async def test_marker_of_a_lost_transaction_identifies_no_other_payment(restore,
     async def lose_payment(wallet, signed, **options):
         return await submit(wallet, signed[:-1] if "ended" in options else signed, **options)
 
-    (paid, other, _), submit = build_messages(), Wallet.submit_many
-    async with restore(hand_over=False) as first:
+    (paid, other, _), submit = build_messages(is_internal=True), Wallet.submit_many
+    async with restore() as first:
         with monkeypatch.context() as patch:
             patch.setattr(Wallet, "submit_many", lose_payment)
             assert await first.answers(other) == ["PDNG"]
         for _ in range(2):
-            async with restore(hand_over=False) as hub:
+            async with restore() as hub:
                 assert await hub.answers(paid) == ["ACSC"]
-        assert await first.process_messages() == ["RJCT AM05"]
+        assert await first.process_messages() == ["AM05"]
 
 
 async def test_message_is_pending_while_the_marker_is_unreadable(restore, monkeypatch):
@@ -92,14 +95,14 @@ async def test_message_is_pending_while_the_marker_is_unreadable(restore, monkey
         is_hidden = get_note(use) and not use.note.startswith(b"TxId")
         return Unavailable("timed out") if is_hidden else use
 
-    (paid, other, _), look_up = build_messages(), DuplicateCheck._look_up_id
-    async with restore(hand_over=False) as hub:
+    (paid, other, _), look_up = build_messages(is_internal=True), DuplicateCheck._look_up_id
+    async with restore() as hub:
         assert await hub.answers(paid) == ["ACSC"]
-    async with restore(hand_over=False) as hub:
+    async with restore() as hub:
         with monkeypatch.context() as patch:
             patch.setattr(DuplicateCheck, "_look_up_id", hide_marker)
             assert await hub.answers(other) == ["PDNG"]
-        assert await hub.process_messages() == ["RJCT AM05"]
+        assert await hub.process_messages() == ["AM05"]
 
 
 async def test_confirmed_resend_replaces_the_message_that_came_first(restore, monkeypatch):
@@ -113,7 +116,7 @@ async def test_confirmed_resend_replaces_the_message_that_came_first(restore, mo
             fail = AsyncMock(return_value=[DeliveryFailure("", "it is down")])
             patch.setattr(parts.processor._sender, "hand_over", fail)
             assert await hub.answers(resend) + await hub.process_messages() == ["PDNG"]
-        assert await hub.process_messages() + await hub.process_messages() == ["ACSC", "RJCT AM05"]
+        assert await hub.process_messages() + await hub.process_messages() == ["ACSC", "AM05"]
         assert await hub.answers(request) == ["ACSC"]
         for text, status in (resend, b">ACSC<"), (other, b">AM05<"):
             result = await hub.gateway.inbox._intake.ingest_request(text.encode())
@@ -134,7 +137,7 @@ async def test_late_acknowledgement_confirms_no_other_message(restore):
         assert await hub.answers(other) + await hub.answers(paid) == ["PDNG", "PDNG"]
         sender.hand_over = AsyncMock(return_value=results[-1:])
         assert await hub.process_messages() == []
-        assert await hub.process_messages() == ["ACSC", "RJCT AM05"]
+        assert await hub.process_messages() == ["ACSC", "AM05"]
         assert all(("M-9" in text) == ("AM05" in text) for text in hub.responses)
 
 
@@ -157,7 +160,7 @@ async def test_bank_that_always_responds_late_confirms_the_resend(restore, monke
             async with worker_pass:
                 statuses += await hub.process_messages()
             await asyncio.gather(*sender._payments.running)
-    assert [status for status in statuses if status != "PDNG"] == ["ACSC", "RJCT AM05"]
+    assert [status for status in statuses if status != "PDNG"] == ["ACSC", "AM05"]
 
 
 def add_totals(text: str) -> str:
@@ -173,16 +176,16 @@ async def deliver_without_paying(restore, monkeypatch, text: str) -> None:
 
 
 @pytest.mark.long(after=1)
-@pytest.mark.parametrize("hand_over", [False, True])
-async def test_copy_gets_acsc_only_if_its_original_was_paid(restore, hand_over):
+@pytest.mark.parametrize("is_internal", [True, False])
+async def test_copy_gets_acsc_only_if_its_original_was_paid(restore, is_internal):
     paid, other = (
         text.replace("<UETR>", f"<TxId>{uuid.uuid4().hex}</TxId><UETR>")
-        for text in build_messages()[:2]
+        for text in build_messages(is_internal)[:2]
     )
-    unpaid_status = "PDNG" if hand_over else "RJCT AM05"
-    async with restore(hand_over=hand_over) as hub:
+    unpaid_status = "AM05" if is_internal else "PDNG"
+    async with restore() as hub:
         assert await hub.answers(paid) == ["ACSC"]
-    async with restore(hand_over=hand_over) as hub:
+    async with restore() as hub:
         assert await hub.answers(other) == [unpaid_status]
         for text, status in (other, unpaid_status), (add_totals(paid), "ACSC"):
             assert await hub.answers(re.sub("<UETR>.*</UETR>", "", text)) == [status]
@@ -204,25 +207,12 @@ async def test_conflict_between_two_unpaid_messages_allows_a_refund(restore, mon
         assert await hub.answers(other) + await hub.answers(request) == ["RJCT NARR"] * 2
 
 
-@pytest.fixture(params=["this release", pytest.param("upgrade", marks=pytest.mark.long)])
-def pay(request, restore, payer, tmp_path):
-    """Return a function that pays a message from a store that is then lost."""
-
-    async def pay_with_this_release(text):
-        async with restore() as hub:
-            return await hub.answers(text)
-
-    if request.param == "this release":
-        return pay_with_this_release
-    database = request.getfixturevalue("server").create_database()
-    return partial(pay_during_upgrade, payer, tmp_path, database)
-
-
-async def test_paid_message_gets_acsc_after_another_was_rejected_under_its_key(restore, pay):
+async def test_paid_message_gets_acsc_after_another_was_rejected_under_its_key(restore):
     paid, _, request = build_messages()
-    assert await pay(paid) == ["ACSC"]
     async with restore() as hub:
-        assert await hub.answers(paid.replace(">1.00<", ">2.00<")) == ["RJCT AM05"]
+        assert await hub.answers(paid) == ["ACSC"]
+    async with restore() as hub:
+        assert await hub.answers(paid.replace(">1.00<", ">2.00<")) == ["AM05"]
         assert await hub.answers(request) + await hub.answers(paid) == ["ACSC"] * 2
 
 
@@ -231,13 +221,13 @@ async def test_fingerprint_under_a_dropped_secret_proves_no_message(restore, mon
         return search_tokens(vault, text, purpose.replace("fingerprint", "rotated"))
 
     search_tokens = Vault.search_tokens
-    paid, other, request = build_messages()
-    async with restore(hand_over=False) as hub:
+    paid, other, request = build_messages(is_internal=True)
+    async with restore() as hub:
         assert await hub.answers(paid) == ["ACSC"]
-    async with restore(hand_over=False) as hub:
+    async with restore() as hub:
         monkeypatch.setattr(Vault, "search_tokens", rotate_fingerprints)
         assert await hub.answers(other) + await hub.answers(request) == ["PDNG", "PDNG"]
-        assert await hub.resolve(find_uetr(other), is_paid=False) == ["RJCT AM05"]
+        assert await hub.resolve(find_uetr(other), is_paid=False) == ["AM05"]
         assert await hub.answers(request.replace("M-1", "M-2")) == ["ACSC"]
 
 
@@ -248,13 +238,13 @@ async def test_unproven_messages_leave_the_backlog_until_an_operator_resolves_th
         command = ["iso", "resolve", *arguments, "--json", "--config", str(hub.config)]
         return await asyncio.to_thread(CliRunner().invoke, app, command)
 
-    paid, other, request = build_messages()
+    paid, other, request = build_messages(is_internal=True)
     uetr = find_uetr(paid)
     monkeypatch.setattr(PaymentSubmitter, "_sign_fingerprints", AsyncMock(return_value=[]))
-    async with restore(hand_over=False) as hub:
+    async with restore() as hub:
         assert await hub.answers(paid) == ["ACSC"]
         assert (await run_resolve(uetr, "--not-paid")).exit_code
-    async with restore(hand_over=False) as hub:
+    async with restore() as hub:
         assert await hub.answers(other, paid, request) == ["PDNG"] * 3
         assert (await hub.database.read(read_backlog))[0] == 2
         statement = f"UPDATE iso_messages SET unproven_ms = unproven_ms - {BACKLOG_MS_MAX}"
@@ -268,5 +258,5 @@ async def test_unproven_messages_leave_the_backlog_until_an_operator_resolves_th
             await run_resolve(uetr, "--paid", f"--number={messages[1]['number']}")
         ).exit_code
         assert "already resolved" in (await run_resolve(uetr, "--paid")).output
-        assert await hub.process_messages() + await hub.process_messages() == ["ACSC", "RJCT AM05"]
+        assert await hub.process_messages() + await hub.process_messages() == ["ACSC", "AM05"]
         assert all(("M-9" in text) == ("AM05" in text) for text in hub.responses)

@@ -170,7 +170,7 @@ async def test_restored_store_reports_status_from_ledger(net, gateway_dir, monke
             with monkeypatch.context() as patch:
                 await scenario(hub, uetr, patch, [])
     for uetr, status, resolution in (
-        (settled_uetr, "ACSC", "RJCR NARR"),
+        (settled_uetr, "ACSC", "PDCR"),
         (rejected_uetr, "RJCT RC04", "CNCL"),
         (cancelled_uetr, "RJCT DS02", "CNCL"),
         (unused_uetr, "PDNG", "RJCR NOOR"),
@@ -200,9 +200,9 @@ async def collect_statuses(hub: GatewayDriver, uetr: str) -> set[str]:
 @pytest.mark.parametrize(
     ("stored", "is_foreign", "is_paid", "status", "recall"),
     [
-        (Verdict("ACSC"), False, False, "PDNG", "RJCR NARR"),
-        (Verdict("ACSC"), True, True, "ACSC", "RJCR NARR"),
-        (Verdict("RJCT", "AM04"), False, True, "ACSC", "RJCR NARR"),
+        (Verdict("ACSC"), False, False, "PDNG", "PDCR"),
+        (Verdict("ACSC"), True, True, "ACSC", "PDCR"),
+        (Verdict("RJCT", "AM04"), False, True, "ACSC", "PDCR"),
         (Verdict("RJCT", "AM04"), False, False, "RJCT", "CNCL"),
     ],
 )

@@ -128,7 +128,7 @@ async def test_other_form_is_not_paid_after_a_change(
         assert bool(claims) == (first == "any")
         async with run_gateway(new_gateway_dir(), payment_id=second) as hub:
             statuses = await hub.answers(sepa_about(STATUS, txid), sepa_about(RECALL, txid))
-            assert statuses == ["ACSC" if form == "txid" else "PDNG", "RJCR NARR"]
+            assert statuses == ["ACSC" if form == "txid" else "PDNG", "PDCR"]
             assert "safe to resend" not in "".join(hub.responses)
             assert await send(hub, copy) == [
                 {"any": "ACSC", "txid": "PDNG", "uetr": "refused"}[first]
@@ -288,18 +288,21 @@ async def test_each_payment_of_a_faulty_batch_gets_a_status_that_survives_a_rest
     assert await fetch_payee_balance(net) == before + 2_00
 
 
-async def test_strict_gateway_refuses_address_lines_unless_the_payment_was_made(
-    net, new_gateway_dir, uetr
+async def test_strict_gateway_rejects_address_lines_unless_the_payment_was_made(
+    net, new_gateway_dir
 ):
-    text = payment_on(uetr, 0).replace(
-        "<TwnNm>Bonn</TwnNm><Ctry>DE</Ctry>", "<AdrLine>Bonn</AdrLine>"
+    new, paid = (
+        payment_on(str(uuid.uuid4()), 0).replace(
+            "<TwnNm>Bonn</TwnNm><Ctry>DE</Ctry>", "<AdrLine>Bonn</AdrLine>"
+        )
+        for _ in range(2)
     )
     async with run_gateway(new_gateway_dir(), structured_addresses=True) as strict:
-        result = await strict.gateway.inbox._intake.ingest_request(text.encode())
-        assert "structured_addresses" in result.rejection.sentence
+        assert await strict.answers(new) == ["RJCT FF01"]
+        assert "structured_addresses" in re.sub("</?AddtlInf>", "", strict.responses[0])
         async with run_gateway(new_gateway_dir()) as hub:
-            assert await hub.answers(text) == ["ACSC"]
-        assert await strict.answers(text) == ["ACSC"]
+            assert await hub.answers(paid) == ["ACSC"]
+        assert await strict.answers(paid) == ["ACSC"]
 
 
 async def test_future_orders_wait_in_the_gateway_and_can_be_recalled(

@@ -1,4 +1,4 @@
-"""Instant payments between real gateways, under races, crashes and an earlier release."""
+"""Instant payments between real gateways, under races and crashes."""
 
 import asyncio
 import signal
@@ -7,10 +7,6 @@ from contextlib import ExitStack
 import pytest
 from typer.testing import CliRunner
 
-from localnet.errors import ScriptError
-from localnet.gateway import LocalGateway
-from localnet.network import ChildProcess, LocalNetwork, tallystick_command
-from localnet.releases import unpack_previous_release
 from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.__main__ import app
 from tallystick.common.clock import unix_ms
@@ -23,11 +19,10 @@ from tallystick.services.iso.messages import instant_terms
 from tallystick.services.iso.messages.message_ids import get_uetr
 from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.store.message_store import find_messages
-from tallystick.testing import free_base_port
 from tests.e2e.gateway.gateway_crashes import back_up_store, restore_store
+from tests.e2e.gateway.gateway_network import run_gateway_network
 from tests.e2e.gateway.instant_banks import Bank, find_uetr
 from tests.e2e.gateway.stepped_gateway import fetch_payee_balance
-from tests.networks import run_network
 from tests.unit.network.iso20022.samples import DAY
 from tests.unit.services.iso.instant_samples import INSTANT, build_answer, summarize
 
@@ -43,37 +38,23 @@ def run_command(*arguments):
 @pytest.fixture(scope="module")
 def net(tmp_path_factory):
     folder = tmp_path_factory.mktemp("instant") / "network"
-    with run_network(folder, members=1) as net, ExitStack() as stack:
-        net.gateways = [
-            LocalGateway(LocalNetwork(folder), f"bank-{name}", port=free_base_port(1))
-            for name in "abc"
-        ]
-        for local in net.gateways:
-            net.fund(net.account(local.bank), "100.00", "EUR")
-            local.create_config()
+    with run_gateway_network(folder, receivers=()) as net, ExitStack() as stack:
+        for local in net.gateways.values():
+            net.fund(local.account, "100.00", "EUR")
             stack.callback(local.stop)
-        for local in net.gateways[:2]:
-            follow_ledger(local)
-        for local in net.gateways[1:]:
-            local.trust_gateway(net.gateways[0])
-            net.gateways[0].trust_gateway(local)
+            local.start_books_and_screening()
         yield net
-
-
-def follow_ledger(local):
-    command = tallystick_command("books", "follow", "--config", str(local.books))
-    local.following = ChildProcess.start("the books service", command, local.folder / "hub.log")
 
 
 @pytest.fixture
 def banks(net, monkeypatch):
     monkeypatch.setattr(instant_terms, "CLOCK_LEAD_MS_MAX", LONG_LEAD_MS)
     monkeypatch.setattr(offer_sender, "ROUND_S_MAX", 90)
-    return list(map(Bank, net.gateways))
+    return list(map(Bank, net.gateways.values()))
 
 
 async def test_payment_that_is_processed_twice_has_one_provable_outcome(net, banks, tmp_path):
-    a, b, _ = banks
+    a, b = banks
     before = await fetch_payee_balance(net)
     async with a.run(), b.run():
         accepted, refused = a.build(b, **{DAY: "2099-01-01"}), a.build(b, lead_ms=0)
@@ -106,7 +87,7 @@ def check_proofs(net, file, accepted, refused):
             else "settled"
         )
 
-    payer, payee, _ = net.gateways
+    payer, payee = net.gateways.values()
     assert [prove(payer, accepted), prove(payee, accepted), prove(payer, refused)] == [
         "settled",
         "settled",
@@ -117,7 +98,7 @@ def check_proofs(net, file, accepted, refused):
 
 async def test_large_file_delays_no_instant_payment(banks, monkeypatch):
     """The file is read to its end only after the instant payments are final."""
-    a, b, _ = banks
+    a, b = banks
     reading, may_end = [], asyncio.Event()
     store_messages = Intake._store_messages
 
@@ -141,7 +122,7 @@ async def test_large_file_delays_no_instant_payment(banks, monkeypatch):
 
 
 async def test_crash_and_restore_at_each_step_change_no_answer(net, banks, monkeypatch):
-    a, b, _ = banks
+    a, b = banks
     before, empty = await fetch_payee_balance(net), back_up_store(a.local.folder)
     submit, stuck = PaymentSubmitter.submit, set()
 
@@ -166,9 +147,10 @@ async def test_crash_and_restore_at_each_step_change_no_answer(net, banks, monke
         b.send(build_answer(offered))
         for backup in (None, crashed, empty):
             if backup:
-                a.local.following.stop(signal.SIGKILL)
+                for service in a.local.following, a.local.screening:
+                    service.stop(signal.SIGKILL)
                 restore_store(backup)
-                follow_ledger(a.local)
+                await asyncio.to_thread(a.local.start_books_and_screening)
             a.heard.clear()
             async with a.run():
                 results = await asyncio.gather(*(a.pay(b, text) for text in texts.values()))
@@ -179,7 +161,7 @@ async def test_crash_and_restore_at_each_step_change_no_answer(net, banks, monke
 
 
 async def test_nothing_is_rejected_without_a_quorum(net, banks):
-    a, b, _ = banks
+    a, b = banks
     (node,) = net.running
     async with a.run(open_after_s=1), b.run():
         text, deadline_ms = a.build(b, lead_ms=SHORT_LEAD_MS), unix_ms() + SHORT_LEAD_MS + 8_000
@@ -200,44 +182,3 @@ async def test_nothing_is_rejected_without_a_quorum(net, banks):
             await asyncio.to_thread(net.start_node, node)
         assert await paying == ("RJCT AB03", "RJCT AB03")
         assert await a.wait_for_status("out", old) == "RJCT AB06"
-
-
-@pytest.fixture(
-    params=[("38c6d2d", "0.4.0"), pytest.param(("c512541", "0.5.0"), marks=pytest.mark.long)],
-    ids=lambda release: release[1],
-)
-def old_gateway(request, net, tmp_path):
-    try:
-        python = unpack_previous_release(tmp_path, *request.param)
-    except ScriptError as error:
-        pytest.skip(str(error))
-    local = net.gateways[2]
-    follow_ledger(local)
-    command = [
-        python,
-        "-P",
-        "-m",
-        "tallystick",
-        "iso",
-        "run",
-        "--config",
-        str(local.config),
-        "--json",
-    ]
-    local.process = ChildProcess.start(
-        "the gateway", command, local.folder / "hub.log", announces=True
-    )
-    local.process.wait_for_announcement()
-    yield
-    local.stop()
-
-
-async def test_previous_release_refuses_offers_and_pays_as_before(banks, old_gateway):
-    a, _, c = banks
-    async with a.run():
-        assert await a.pay(c, a.build(c)) == ("RJCT CNOR", None)
-        uetr = c.send(c.build(a, lead_ms=-60_000))
-        await wait_until_async(
-            lambda: c.read_folders() or (c.list_statuses("out", uetr) and a.heard["received", uetr])
-        )
-        assert (c.list_statuses("out", uetr), a.heard["offers", uetr]) == (["ACSC"], [])

@@ -2,6 +2,10 @@
 restored store.
 """
 
+from tests.networks import run_network
+from tallystick.testing import RunningNetwork
+from localnet.gateway import set_up_gateways
+from tests.e2e.gateway.stepped_gateway import write_token_file
 import asyncio
 import re
 import shlex
@@ -42,8 +46,9 @@ from tests.e2e.gateway.stepped_gateway import (
 )
 
 DOCS = Path(__file__).parents[3] / "docs"
-COMPATIBILITY = (DOCS / "reference/compatibility.md").read_text()
-PAGE = COMPATIBILITY.partition("### Run a gateway without bank.toml")[2].partition("\n##")[0]
+GUIDE = (DOCS / "guides/iso20022-gateway.md").read_text()
+PAGE = GUIDE.partition("## Run a gateway without bank.toml")[2].partition("
+## ")[0]
 REFERENCE = (DOCS / "reference/iso20022.md").read_text()
 
 
@@ -115,7 +120,7 @@ async def test_paid_payment_is_not_rejected_after_store_loss(net, gateway_dir):
     async with run_gateway(gateway_dir) as gateway:
         assert await gateway.answers(build_message(other, amount="2.00")) == ["AM05"]
         recall = build_message(recalled, "camt.056.001.08")
-        assert await gateway.answers(build_message(recalled), recall) == ["PDNG", "RJCR NARR"]
+        assert await gateway.answers(build_message(recalled), recall) == ["PDCR", "PDNG"]
         assert await gateway.resolve(recalled, is_paid=True) == ["ACSC"]
         unknown_bank = build_message(lost).replace("BANKFRPP", "NEWBFRPP")
         assert "RJCT" not in str(await gateway.answers(unknown_bank, build_message(elsewhere)))
@@ -219,17 +224,27 @@ def run_cli(line: str) -> str:
     return result.output
 
 
-def test_guide_commands_settle_payments_between_gateways(net, monkeypatch):
+@pytest.fixture
+def guide_net(tmp_path: Path) -> Iterator[RunningNetwork]:
+    """Like the network of `network up`."""
+    with run_network(tmp_path / "my-network") as running:
+        running.fund(running.account("bank-a"), "100000.00", "EUR")
+        running.start_books()
+        yield running
+
+
+def test_guide_commands_settle_payments_between_gateways(guide_net, monkeypatch):
     """Both banks exchange descriptors as in the reference. Each gateway runs as its own process."""
+    net = guide_net
     monkeypatch.chdir(net.folder.parent)
-    port = free_base_port(2)
-    settings = re.search(r"```toml\n(.*?)```", PAGE, re.DOTALL)[1].replace("hand_over = false", "")
+    port = free_base_port(3)
+    settings = re.search(r"```toml\n(.*?)```", PAGE, re.DOTALL)[1]
     Path("iso.toml").write_text(f'{settings}listen = "127.0.0.1:{port}"\n')
     peer_gateway = LocalGateway(LocalNetwork(net.folder), "bank-b", port=port + 1)
-    peer_gateway.create_config()
+    set_up_gateways(peer_gateway)
     shutil.copy(load_config(peer_gateway.config).card, "bank-b.json")
     banks = re.search(r"```csv\n(.*?)```", PAGE, re.DOTALL)[1]
-    Path("banks.csv").write_text(re.sub("[0-9a-f]+…", net.settlement("bank-b").hex(), banks))
+    Path("banks.csv").write_text(re.sub("[0-9a-f]+…", net.account("bank-b").hex(), banks))
     *setup_commands, start_command = re.findall(r"^tallystick .*", PAGE, re.MULTILINE)
     descriptor_commands = re.findall(r"^tallystick iso .*", REFERENCE, re.MULTILINE)
     for line in setup_commands + descriptor_commands:
@@ -239,7 +254,6 @@ def test_guide_commands_settle_payments_between_gateways(net, monkeypatch):
 
     folder_uetr, cli_uetr = str(uuid.uuid4()), str(uuid.uuid4())
     send_command = "tallystick iso send payment.xml --config iso.toml"
-    balance_before = asyncio.run(fetch_payee_balance(net))
     command = tallystick_command(*shlex.split(start_command)[1:])
     with subprocess.Popen(command, stdout=subprocess.PIPE) as gateway:
         try:
@@ -258,7 +272,8 @@ def test_guide_commands_settle_payments_between_gateways(net, monkeypatch):
         finally:
             gateway.terminate()
             peer_gateway.stop()
-    assert asyncio.run(fetch_payee_balance(net)) == balance_before + 200
+    with net.blocking_wallet("bank-b") as payee:
+        assert payee.balance(confirmed=True).minor["EUR"] == 2_00
 
 
 def read_settled_uetrs(folder: Path) -> set[str]:
