@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+import shutil
 import uuid
 from contextlib import asynccontextmanager
 from unittest.mock import AsyncMock
@@ -22,8 +23,8 @@ from tallystick.services.iso.store.message_store import read_backlog
 from tallystick.services.iso.store.unproven_messages import BACKLOG_MS_MAX
 from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.client import Wallet
-from tests.e2e.gateway.gateway_pair import CUSTOMER_IBAN, payer, serve_payer
-from tests.e2e.gateway.stepped_gateway import PAYEE_IBAN, build_message, execute_sql
+from tests.e2e.gateway.gateway_pair import CUSTOMER_IBAN, payer
+from tests.e2e.gateway.stepped_gateway import PAYEE_IBAN, build_message, execute_sql, run_gateway
 
 __all__ = ["payer"]
 
@@ -39,8 +40,7 @@ def restore(payer, tmp_path, monkeypatch):
 
     @asynccontextmanager
     async def start():
-        folder = tmp_path / uuid.uuid4().hex
-        async with serve_payer(payer, folder, works=False) as (hub, _):
+        async with run_gateway(shutil.copytree(payer.folder, tmp_path / uuid.uuid4().hex)) as hub:
             hub.gateway.worker._parts.processor._sender._payments._wait_s = TIMEOUT_S
             yield hub
 

@@ -2,10 +2,6 @@
 restored store.
 """
 
-from tests.networks import run_network
-from tallystick.testing import RunningNetwork
-from localnet.gateway import set_up_gateways
-from tests.e2e.gateway.stepped_gateway import write_token_file
 import asyncio
 import re
 import shlex
@@ -19,7 +15,7 @@ import pytest
 from msgspec import msgpack
 from typer.testing import CliRunner
 
-from localnet.gateway import LocalGateway
+from localnet.gateway import LocalGateway, set_up_gateways
 from localnet.network import LocalNetwork, tallystick_command
 from localnet.waiting import wait_until
 from tallystick.__main__ import app
@@ -31,7 +27,7 @@ from tallystick.network.wire.transactions import Transfer
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.payment import duplicate_check
 from tallystick.services.iso.store import message_store
-from tallystick.testing import free_base_port
+from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.errors import Unreachable
@@ -44,11 +40,11 @@ from tests.e2e.gateway.stepped_gateway import (
     pay_directly,
     run_gateway,
 )
+from tests.networks import run_network
 
 DOCS = Path(__file__).parents[3] / "docs"
 GUIDE = (DOCS / "guides/iso20022-gateway.md").read_text()
-PAGE = GUIDE.partition("## Run a gateway without bank.toml")[2].partition("
-## ")[0]
+PAGE = GUIDE.partition("## Run a gateway without bank.toml")[2].partition("\n## ")[0]
 REFERENCE = (DOCS / "reference/iso20022.md").read_text()
 
 
