@@ -105,13 +105,18 @@ def run_gateway_network(
     receivers: Sequence[str] = ("bank-b",),
     **options: Any,
 ) -> Iterator[GatewayNetwork]:
-    """Run one validator, and the gateways of `receivers` as far as they accept messages."""
+    """Run one validator, and the gateways of `receivers` as far as they accept messages.
+
+    The tests make bank-b's payments with a wallet, so bank-a applies its credits without a message.
+    """
     if not structlog.is_configured():
         limit_logging_to_errors()
     with closing(GatewayNetwork(folder, members=1, **options)) as network, ExitStack() as stack:
         network.start()
         network.gateways = {bank: LocalGateway(LocalNetwork(folder), bank) for bank in banks}
         set_up_gateways(*network.gateways.values())
+        config = network.gateways["bank-a"].config
+        config.write_text(f'banks_without_messages = ["bank-b"]\n{config.read_text()}')
         for bank in receivers:
             stack.enter_context(network.gateways[bank].receiving())
         yield network

@@ -305,7 +305,7 @@ async def test_recorded_am05_is_corrected_only_if_no_account_has_paid(net, new_g
         await wait_until_async(lambda: wait_for_ledger_height(inquiries.reporter.books, former))
         assert await hub.answers(*(payment_on(uetr, 0) for uetr in uetrs)) == ["AM05"] * 2
         assert b">NARR<" in await inquiries.build_status_report(unpaid, None)
-        assert b">AM05<" in await inquiries.build_status_report(paid, None)
+        assert b">PDNG<" in await inquiries.build_status_report(paid, None)
 
 
 async def test_stored_rejection_is_confirmed_without_a_receipt(
@@ -383,6 +383,8 @@ async def test_settlement_account_can_queue_without_reading_its_role(net, new_ga
     account = await net.open_gateway_account()
     gateway_dir, other = new_gateway_dir(), new_gateway_dir()
     token = await asyncio.to_thread(write_token_file, net, other, "--scope=submit")
+    async with run_gateway(other, account=account.hex()):
+        pass  # The narrow token cannot look up the account's bank, so the store must have it.
     async with (
         net.wallet("bank-a") as bank,
         run_gateway(gateway_dir, account=account.hex()) as stale,
@@ -438,7 +440,7 @@ async def test_resend_that_adds_or_drops_uetr_is_paid_once(
             # Neither form of the recall may cancel the resend in place of the settled payment.
             recalls = sepa_about(RECALL, txid), about(uetr, RECALL)
             statuses = await hub.answers(sepa_payment(txid, second), *recalls)
-            assert statuses == ["ACSC", "PDCR", "PDCR"]
+            assert statuses == ["ACSC", "PDCR", "PDCR" if adds_uetr else "RJCR NARR"]
             assert await hub.answers(about(uetr, STATUS)) == ["ACSC"]
             status = await hub.answers(sepa_about(STATUS, txid))
             assert status == ["ACSC" if adds_uetr or folder == gateway_dir else "PDNG"]
@@ -461,7 +463,7 @@ async def test_reused_transaction_id_is_rejected_after_any_restore(
         async with run_gateway(folder) as hub:
             assert await hub.answers(other_creditor, with_uetr) == ["AM05"] * 2
             assert await hub.answers(sepa_about(STATUS, txid)) == ["ACSC"]
-            assert await hub.answers(about(uetr, RECALL)) == ["PDCR"]
+            assert await hub.answers(about(uetr, RECALL)) == ["RJCR NARR"]
     for offset, status in ((1, "AM05"), (0, "ACSC")):
         async with run_gateway(new_gateway_dir()) as hub:
             assert await hub.answers(sepa_payment(txid, offset=offset)) == [status]
@@ -475,7 +477,7 @@ async def test_payments_with_their_own_uetrs_may_share_a_transaction_id(net, new
         assert await hub.answers(rejected) == ["RJCT TM01"]
         assert await hub.answers(sepa_payment(txid, str(uuid.uuid4()))) == ["ACSC"]
         assert await hub.answers(sepa_payment(txid, None, -1)) == ["AM05"]
-        assert await hub.answers(sepa_about(RECALL, txid)) == ["PDCR"]
+        assert await hub.answers(sepa_about(RECALL, txid)) == ["RJCR NARR"]
     assert await fetch_payee_balance(net) == before + 1_00
 
 

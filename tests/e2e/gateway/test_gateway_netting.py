@@ -79,6 +79,8 @@ async def test_gateway_can_pay_with_narrowly_scoped_token(
     token = await asyncio.to_thread(
         write_token_file, net, gateway_dir, "--scope=submit", *scope_options
     )
+    async with run_gateway(gateway_dir, account=account.hex()):
+        pass  # The narrow token cannot look up the account's bank, so the store must have it.
     async with run_gateway(gateway_dir, token=token, account=account.hex()) as gateway:
         assert await gateway.answers(build_message(uetr)) == ["ACSC"]
         await gateway.answers(sample_document("camt.018.001.05"))

@@ -27,6 +27,7 @@ from tallystick.services.fraud.screening.hit_alerts import Finding, record_findi
 from tallystick.services.iso.config import load_config as load_gateway_config
 from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tallystick.services.iso.screening import block_coverage
+from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.status.lookups import Remembered, Unavailable
 from tallystick.services.iso.status.markers import MissedDate
 from tallystick.services.iso.store.message_store import read_backlog
@@ -204,6 +205,27 @@ async def test_paid_attempt_is_not_blocked_by_a_hit_after_a_restore(new_gateway_
         assert await hub.answers(first) == ["BLCK"]
         execute_sql(hub.config.parent, "DELETE FROM iso_messages WHERE state = 3")
         assert await hub.answers(about(uetr, STATUS)) == ["ACSC"]
+
+
+async def test_stored_rejection_of_an_earlier_release_is_not_repeated_after_a_hit(
+    net, new_gateway_dir, uetr, monkeypatch
+):
+    """Up to release 0.6.0, a gateway could store RJCT for a payment with a confirmed hit."""
+
+    async def withhold_nothing(_, payments, verdicts, is_repeat=False):
+        return verdicts
+
+    folder, payment = (
+        new_gateway_dir(),
+        name_unknown_bank(name_listed_creditor(payment_on(uetr, 0))),
+    )
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(RefundGate, "withhold", withhold_nothing)
+        async with run_bank(folder) as hub:
+            assert await hub.answers(payment) == ["RJCT RC04"]
+            assert await hub.screen() + await hub.decide(hits.confirm_hit) == []
+    async with run_bank(folder) as hub, serve(hub, net.gateways["bank-a"].hub_token) as call:
+        assert "<TxSts>BLCK<" in await call(body=payment)
 
 
 async def test_duplicate_does_not_unblock_a_payment_whose_message_is_lost(

@@ -64,6 +64,8 @@ async def register_customer(net, account) -> None:
 async def test_restricted_customer_is_declined_until_lifted(net, customer, tmp_path, can_read):
     settings = {"books": net.books_config}
     if not can_read:
+        async with run_on_shared_books(net):
+            pass  # The narrow token cannot look up the account's bank, so the store must have it.
         settings["token"] = write_token_file(net, tmp_path, "--scope=submit")
     async with (
         net.wallet("bank-a") as bank,

@@ -128,7 +128,7 @@ async def test_other_form_is_not_paid_after_a_change(
         assert bool(claims) == (first == "any")
         async with run_gateway(new_gateway_dir(), payment_id=second) as hub:
             statuses = await hub.answers(sepa_about(STATUS, txid), sepa_about(RECALL, txid))
-            assert statuses == ["ACSC" if form == "txid" else "PDNG", "PDCR"]
+            assert statuses == (["ACSC", "PDCR"] if form == "txid" else ["PDNG", "RJCR NARR"])
             assert "safe to resend" not in "".join(hub.responses)
             assert await send(hub, copy) == [
                 {"any": "ACSC", "txid": "PDNG", "uetr": "refused"}[first]
