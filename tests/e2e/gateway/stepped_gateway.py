@@ -1,30 +1,36 @@
 """An ISO 20022 gateway connected to real nodes, which a test drives step by step."""
 
+import asyncio
 import re
 import sqlite3
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 from typer.testing import CliRunner
 
 from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
+from localnet.waiting import TIMEOUT_S
 from tallystick.cli.bootstrap.commands import network_app
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.messages import read
 from tallystick.network.iso20022.values import StatusReport
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.ids import AccountId
+from tallystick.services.books.sync.block_follower import follow
 from tallystick.services.iso.commands import open_gateway_admin
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.instance import RunningGateway
 from tallystick.services.iso.interbank.envelope import MessageAcknowledgement
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
+from tallystick.services.iso.screening import block_coverage
 from tallystick.services.iso.service import open_gateway
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import Key, Row, Side, State
+from tallystick.services.runtime.books_config import load_config as load_books_config
 from tallystick.testing import RunningNetwork
 from tests.e2e.gateway.gateway_network import GatewayNetwork
 from tests.unit.network.iso20022.samples import UETR, agent_xml, sample_document
@@ -89,6 +95,19 @@ async def run_gateway(gateway_dir: Path, **settings: object) -> AsyncIterator[Ga
     source = gateway_dir / "iso.toml"
     async with open_gateway(replace(load_config(source), **settings), source) as gateway:
         yield GatewayDriver(gateway, gateway_dir)
+
+
+@asynccontextmanager
+async def follow_ledger(hub: GatewayDriver) -> AsyncIterator[None]:
+    """Run the bank's books service, for which the gateway waits as long as it takes."""
+    config, stop = load_books_config(load_config(hub.config).books), asyncio.Event()
+    follower = asyncio.create_task(follow(config, hub.database, stop))
+    try:
+        with patch.object(block_coverage, "WAIT_S", TIMEOUT_S):
+            yield
+    finally:
+        stop.set()
+        await follower
 
 
 def replace_lookups(monkeypatch, lookups):

@@ -17,10 +17,12 @@ from tallystick.network.wire.digest import Tag
 from tallystick.node.api import ledger_reads
 from tallystick.node.api.schemas import IdsResponse
 from tallystick.server.http.credential_store import CredentialStore
+from tallystick.services.compliance.screening.lists import read_current_digest
 from tallystick.services.compliance.screening.requests import (
     attempt_request_key,
     has_unscreened_requests,
     load_requests,
+    mark_screened,
     outgoing_request_key,
 )
 from tallystick.services.iso import api, scheduler, worker
@@ -37,7 +39,12 @@ from tallystick.services.personal_data import vault
 from tallystick.wallet.transport.endpoints import Silent
 from tests import query_growth
 from tests.e2e.gateway.gateway_pair import payer, serve_payer
-from tests.e2e.gateway.stepped_gateway import build_customer_file, build_message, execute_sql
+from tests.e2e.gateway.stepped_gateway import (
+    build_customer_file,
+    build_message,
+    execute_sql,
+    follow_ledger,
+)
 from tests.work_counts import count_work
 
 pytestmark = pytest.mark.allow_lag
@@ -47,7 +54,7 @@ __all__ = ["payer"]
 PER_BATCH = {
     "reads": 5,  # approvals, routes, customers, the other bank's descriptor, and freezes
     "durable commits": 3,  # the messages, all that precedes their submission, and the responses
-    "statements": 39,
+    "statements": 36,
     "key reads": 5,
     "key statements": 5,
     "decryptions": 1,  # the directory's entry for the other bank
@@ -255,10 +262,12 @@ async def read_requested_names(hub, build_key, uetr: str) -> set[str]:
 
 async def test_rejected_payment_is_screened_before_its_rejection_is_reported(payer, tmp_path):
     uetr = str(uuid.uuid4())
-    async with serve_payer(payer, tmp_path, works=False) as (hub, _):
+    async with serve_payer(payer, tmp_path, works=False) as (hub, _), follow_ledger(hub):
         assert await hub.answers(build_message(uetr).replace("BANKFRPP", "NONEFRPP")) == ["PDNG"]
         assert "Boulangerie Petit" in await read_requested_names(hub, attempt_request_key, uetr)
-        execute_sql(tmp_path, "UPDATE screening_requests SET is_screened = 1")
+        digest = await hub.database.read(read_current_digest, payer.network.bank_ids[payer.bank])
+        key = attempt_request_key(payer.account, derive_payment_id("pacs.008", uetr))
+        await hub.database.write(mark_screened, [key], digest)
         assert await hub.process_messages() == ["RJCT RC04"]
 
 

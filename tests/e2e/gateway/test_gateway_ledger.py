@@ -550,8 +550,9 @@ async def test_books_service_still_reports_refusal_after_pruning(
 async def test_fingerprint_identifies_the_message_after_pruning(
     net, gateway_dir, books, uetr, monkeypatch
 ):
+    """The payment stays within the bank, so no other bank can confirm its message."""
     paid = build_message(uetr)
-    route = Route(net.settlement("bank-b"), LocalNetwork(net.folder).bank_ids["bank-b"])
+    route = Route(net.account("bank-a"), LocalNetwork(net.folder).bank_ids["bank-a"])
     resolve = AsyncMock(side_effect=lambda messages: [route] * len(messages))
     monkeypatch.setattr(DirectoryRouter, "resolve_routes", resolve)
     async with run_gateway(gateway_dir, books=books) as hub:
@@ -568,6 +569,22 @@ async def test_fingerprint_identifies_the_message_after_pruning(
         assert await hub.answers(paid) == ["ACSC"]
 
 
+async def test_payees_bank_identifies_the_message_after_pruning(
+    net, gateway_dir, uetr, monkeypatch
+):
+    paid, before = build_message(uetr), await fetch_payee_balance(net)
+    async with run_gateway(net.copy_gateway(gateway_dir.with_name("lost"))) as hub:
+        assert await hub.answers(paid) == ["ACSC"]
+    await net.index(gateway_dir)
+    monkeypatch.setattr(UsedIds, "outcome_ever", AsyncMock(return_value=NoOutcome(Word.LEDGER)))
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(paid.replace("Boulangerie", "Boucherie")) == ["PDNG"]
+        statuses = await hub.answers(paid) + await hub.process_messages()
+        statuses += await hub.process_messages()
+    assert [status for status in statuses if status != "PDNG"] == ["ACSC", "AM05"]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
 async def test_gateway_can_pay_in_asset_added_after_genesis(net, gateway_dir, uetr):
     asset = {"code": "NOK", "issuer": "central-bank", "supply_cap": "1000.00"}
     async with run_gateway(gateway_dir) as gateway, net.wallet("central-bank") as governor:
@@ -578,7 +595,10 @@ async def test_gateway_can_pay_in_asset_added_after_genesis(net, gateway_dir, ue
             {"asset": [asset], "limit": [{"asset": "NOK", **LIMITS}]}
         )
         assert await governor.issue(net.settlement("bank-a"), "5.00", "NOK")
-        assert await gateway.answers(build_message(uetr).replace("EUR", "NOK")) == ["ACSC"]
+        await net.index(net.gateways["bank-b"].folder)
+        assert await gateway.answers(build_message(uetr).replace("EUR", "NOK")) == ["ACSC"], (
+            gateway.responses[0][-700:]
+        )
 
 
 async def test_gateway_reports_replaced_key_and_pays_with_new_key(net, tmp_path, uetr, monkeypatch):
@@ -612,6 +632,8 @@ async def test_gateway_reports_replaced_key_and_pays_with_new_key(net, tmp_path,
 
 
 async def test_rejected_token_is_reported_and_renewed_token_is_read(net, gateway_dir, uetr):
+    async with run_gateway(gateway_dir):
+        pass  # A rejected token cannot look up the account's bank, so the store must have it.
     token = gateway_dir / "token.jwt"
     token.write_text(net.token("bank-a").strip()[:-8] + "AAAAAAAA")
     async with run_gateway(gateway_dir, token=token) as gateway:

@@ -1,19 +1,17 @@
 """The hub gets RJCT only if it may refund, and an admi.002 for a duplicate."""
 
-import asyncio
 import re
 from contextlib import asynccontextmanager
-from unittest.mock import AsyncMock, patch
+from unittest.mock import AsyncMock
 
 import aiohttp
 import pytest
 from sqlalchemy import select
 
-from localnet.waiting import TIMEOUT_S, wait_until_async
+from localnet.waiting import wait_until_async
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.uetr_ids import derive_attempt_id, derive_payment_id
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.sync.block_follower import follow
 from tallystick.services.compliance.restores.reopening import reopen_decisions
 from tallystick.services.compliance.screening import hits, requests
 from tallystick.services.compliance.screening.lists import (
@@ -24,7 +22,6 @@ from tallystick.services.compliance.screening.lists import (
 )
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
-from tallystick.services.iso.config import load_config as load_gateway_config
 from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tallystick.services.iso.screening import block_coverage
 from tallystick.services.iso.screening.refund_gate import RefundGate
@@ -32,7 +29,6 @@ from tallystick.services.iso.status.lookups import Remembered, Unavailable
 from tallystick.services.iso.status.markers import MissedDate
 from tallystick.services.iso.store.message_store import read_backlog
 from tallystick.services.iso.store.store_ownership import owner
-from tallystick.services.runtime.books_config import load_config
 from tests.books.reviewers import clear_signed
 from tests.e2e.gateway.gateway_calendar import (
     BANK,
@@ -51,6 +47,7 @@ from tests.e2e.gateway.gateway_calendar import (
 from tests.e2e.gateway.stepped_gateway import (
     GatewayDriver,
     execute_sql,
+    follow_ledger,
     replace_lookups,
     run_gateway,
     write_token_file,
@@ -107,19 +104,6 @@ async def run_bank(folder, **settings):
             activate_list, ListVersion(hub.bank, "list", 1, b"", 0, 0, "", 0, 0), b""
         )
         yield hub
-
-
-@asynccontextmanager
-async def follow_ledger(hub):
-    """Run the bank's books service, for which the gateway waits as long as it takes."""
-    config, stop = load_config(load_gateway_config(hub.config).books), asyncio.Event()
-    follower = asyncio.create_task(follow(config, hub.database, stop))
-    try:
-        with patch.object(block_coverage, "WAIT_S", TIMEOUT_S):
-            yield
-    finally:
-        stop.set()
-        await follower
 
 
 @asynccontextmanager

@@ -18,6 +18,7 @@ from tests.unit.network.iso20022.samples import UETR, to_sepa
 
 LIMIT = {"tier": 3, "one_payment": "100.00", "in_24_hours": "9000.00", "review_limit": "500.00"}
 RECEIVED, REPORTED = "Message received from your payment hub", "Reported to your payment hub"
+DELIVERED = "Message delivered to bank-b"
 
 
 @pytest.fixture
@@ -66,8 +67,8 @@ async def test_trace_and_metrics_cover_settled_refused_and_held_payments(hub):
 
     async with run_gateway(local.folder) as driver:
         assert await driver.answers(*messages) == ["ACSC", "PDNG", "RJCT RC04"]
-        assert await trace(" tx-4711 ") == [RECEIVED, "Settled", REPORTED, None]
-        assert await trace(held) == [RECEIVED, "Reached the ledger", "a final status"]
+        assert await trace(" tx-4711 ") == [RECEIVED, DELIVERED, "Settled", REPORTED, None]
+        assert await trace(held) == [RECEIVED, DELIVERED, "Reached the ledger", "a final status"]
         assert await trace(refused) == [RECEIVED, REPORTED, None]
         lines = (await run_trace(refused)).stdout.splitlines()
         assert lines[0] == f"outgoing pacs.008 {refused}, attempt 1"

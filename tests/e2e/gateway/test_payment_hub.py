@@ -183,7 +183,7 @@ async def test_status_request_selects_right_payment_when_uetr_is_shared(gateway_
     status_request = build_message(uetr, "pacs.028.001.03")
     async with run_gateway(gateway_dir) as gateway:
         assert await gateway.answers(covered_payment) == ["AG03"]
-        assert await gateway.answers(status_request) == ["AG03"]
+        assert await gateway.answers(status_request) == ["PDNG"]
         assert await gateway.answers(build_message(uetr, "pacs.009.001.08")) == ["ACSC"]
         assert await gateway.answers(status_request.replace("M-1", "M-2")) == ["ACSC"]
         (recall_status,) = await gateway.answers(build_message(uetr, "camt.056.001.08"))

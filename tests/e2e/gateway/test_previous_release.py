@@ -65,6 +65,9 @@ def set_up_with_own_commands(gateway: LocalGateway, peer: LocalGateway) -> None:
     network, run = gateway.network, partial(run_tallystick, gateway.folder, program=gateway.program)
     gateway.following = start("books", gateway.books)
     gateway.following.wait_ready(lambda: network.get(BOOKS, "/readyz"))
+    with peer.open_wallet() as wallet:
+        height = wallet.balance(confirmed=True).height
+    wait_until(lambda: network.status(BOOKS)["height"] >= height)
     banks = gateway.folder / "banks.csv"
     banks.write_text(f"name,bic,account\n{peer.bank},{BICS[peer.bank]},{peer.account.hex()}\n")
     run("payees", "import", banks.name, "--as", gateway.bank, "--network", str(network.folder))
@@ -78,7 +81,8 @@ def set_up_with_own_commands(gateway: LocalGateway, peer: LocalGateway) -> None:
         *keys,
     )
     run("iso", "trust", str(peer.folder / "hub-card.json"), "--config=iso.toml")
-    run("fraud", "screening", "import", "opensanctions", "sanctions.csv", f"--bank={gateway.bank}")
+    source = "opensanctions", "sanctions.csv", "--name=own"
+    run("fraud", "screening", "import", *source, f"--bank={gateway.bank}")
     gateway.screening = start("fraud", gateway.folder / "fraud.toml")
 
 
