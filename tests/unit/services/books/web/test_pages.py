@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tallystick.common.errors import OperationalError
-from tallystick.network.proofs.receipts import receipt_from_bytes
+from tallystick.network.proofs.json_format import receipt_from_bytes
 from tallystick.services.database.node_status import NodeState, store_node_states
 from tests.books.ledgers import ALDER, BIRCH, EverydayScenario, FakeLedger, build_everyday_scenario
 from tests.books.page_client import PageClient, PageResponse, PagesHarness
