@@ -30,7 +30,7 @@ from tests.virtual_clock import LIFETIME_S, VirtualClock
 
 GUIDE = Path(__file__).resolve().parents[3] / "docs/guides/aml-controls.md"
 HOUR_MS = 3_600_000
-REVIEWED = {"asset": "USD", "tier": 1, "one_payment": "1.00", "people_decide": "50000.00"}
+REVIEWED = {"asset": "USD", "tier": 1, "one_payment": "1.00", "review_limit": "50000.00"}
 AUTHOR_ROLE = '[[bank_role]]\nrole = "limit-author"\nholder = "{CARLA}"\n'
 BANK_SETUP_STEPS = (
     "holds set-reviewers $CARLA $DEV --dual-approval-above USD=100000.00",
@@ -117,10 +117,10 @@ def check_blocked_amount_cannot_be_spent(names: dict[str, str]) -> None:
 
 @pytest.mark.parametrize("level", [3])
 def test_score_rule_can_be_extended_to_all_payments(net: RunningNetwork) -> None:
-    score_rule = {"fraud_score": "75 %", "no_score": "wait", "people_decide": "50000.00"}
+    score_rule = {"fraud_score": "75 %", "no_score": "wait", "review_limit": "50000.00"}
     shop = net.account("bank-b")
     with net.blocking_wallet("central-bank") as governor, connect_new_customer(net) as payer:
-        assert governor.change({"limit": [{"asset": "USD", "tier": 1} | score_rule]})
+        assert governor.apply_change({"limit": [{"asset": "USD", "tier": 1} | score_rule]})
         with pytest.raises(NotSent, match="requires protocol level 4"):
             governor.plan_change({"role": [{"role": "limit-author", "holder": "bank-a"}]})
         output = run_cli("network", "level", "raise", "--latest", "--as", "central-bank")
@@ -129,9 +129,9 @@ def test_score_rule_can_be_extended_to_all_payments(net: RunningNetwork) -> None
         assert "USD, tier 1: from 75 %" in gap_file
         assert gap_file in output
         Path("close.toml").write_text(gap_file)
-        assert governor.change("close.toml")
+        assert governor.apply_change("close.toml")
         assert "[[limit]]" not in run_cli("controls", "gaps", "--as", "central-bank")
-        held = payer.pay(shop, "90.00", "USD", may_wait=True)
+        held = payer.pay(shop, "90.00", "USD", allow_hold=True)
         assert isinstance(held, Interim)
         with net.blocking_wallet("bank-a") as bank:
             assert bank.deny(held)
@@ -140,16 +140,16 @@ def test_score_rule_can_be_extended_to_all_payments(net: RunningNetwork) -> None
             connect_new_customer(net, "bank-b") as seller,
             net.blocking_wallet("bank-b") as sellers_bank,
         ):
-            badge = sellers_bank.sign_badge(seller.account, "Shop")
+            badge = sellers_bank.sign_payee_credential(seller.account, "Shop")
             request = seller.request("5.00", "USD", "order 1", badge=badge)
         assert rejection_reason(payer.pay_request(request)) is RejectReason.DECLINED
-        retry = payer.pay_request(request, may_wait=True)
+        retry = payer.pay_request(request, allow_hold=True)
         assert isinstance(retry, Interim), "the second attempt has a derived id"
         with net.blocking_wallet("bank-a") as bank:
             assert bank.release(retry)
         assert payer.pay_request(request).reference == retry.reference
         Path("list.csv").write_text(f"id,creditor,amount,asset\n1,{shop.hex()},90.00,USD\n")
-        assert governor.change({"limit": [{"asset": "USD", "tier": 3} | score_rule]})
+        assert governor.apply_change({"limit": [{"asset": "USD", "tier": 3} | score_rule]})
         net.fund(net.account("bank-a"), "100.00")
         output = run_cli("pay", "--file", "list.csv", "--as", "bank-a")
         assert output.startswith("exit 1"), output
@@ -169,9 +169,9 @@ def test_bank_rules_need_endorsement_and_stay_confidential(net: RunningNetwork) 
         visible = row | {"threshold": "300", "visible": True}
         plan = bank.plan_change({"bank_rule": [visible, row | {"per": "day", "threshold": "200"}]})
         with pytest.raises(NotSent, match="must endorse"):
-            bank.change(plan)
+            bank.apply_change(plan)
         assert author.endorse(plan)
-        assert bank.change(plan), "the missing endorsement did not use up the id"
+        assert bank.apply_change(plan), "the missing endorsement did not use up the id"
 
         assert payer.pay(shop, "150.00", "USD")
         assert rejection_reason(payer.pay(shop, "100.00", "USD")) is RejectReason.DECLINED
@@ -195,19 +195,19 @@ def test_bank_rules_need_endorsement_and_stay_confidential(net: RunningNetwork) 
         assert bank.assign_bank_role("limit-author", None)
         plan = bank.plan_change({"bank_rule": [visible | {"threshold": "900"}]})
         with pytest.raises(NotSent, match=f"account {author.account.hex()} must endorse"):
-            bank.change(plan)
+            bank.apply_change(plan)
         assert author.endorse(plan)
-        assert bank.change(plan)
-        assert bank.record(f"bank-role/{bank.balance().participant}/outgoing-limit-author").value
+        assert bank.apply_change(plan)
+        assert bank.state_record(f"bank-role/{bank.balance().participant}/outgoing-limit-author").value
         with pytest.raises(Denied):
-            bank.record("incoming-findings")
+            bank.state_record("incoming-findings")
 
 
 def test_books_service_lists_findings_and_simulates_limit_change(net: RunningNetwork) -> None:
     shop = net.account("bank-b")
     rule = {"asset": "USD", "tier": 3, "measure": "amount received", "per": "payment"}
     with net.blocking_wallet("bank-b") as bank, connect_new_customer(net) as payer:
-        assert bank.change({"bank_rule": [rule | {"threshold": "1.00", "action": "report"}]})
+        assert bank.apply_change({"bank_rule": [rule | {"threshold": "1.00", "action": "report"}]})
         assert all(payer.pay(shop, f"{amount}.00", "USD") for amount in range(2, 20))
     net.start_books()
     assert asyncio.run(_fetch_finding_amounts(net, "bank-b")) == list(range(19_00, 1_00, -1_00))
@@ -232,7 +232,7 @@ def hourly_net(
     folder = tmp_path_factory.mktemp("hourly") / "net"
     with run_network(folder, members=1, parameters=Parameters(window_ms=HOUR_MS)) as network:
         with network.blocking_wallet("central-bank") as governor:
-            assert governor.change({"limit": [REVIEWED]})
+            assert governor.apply_change({"limit": [REVIEWED]})
         yield network
 
 
@@ -254,7 +254,7 @@ def test_payer_can_cancel_overdue_hold_before_expiry_sweep(
     advance_ledger_time(net, clock, round_up_to_hour(unix_ms()))
     with connect_new_customer(net) as payer:
         held = payer.pay(
-            net.account("bank-b"), "900.00", "USD", may_wait=True, valid_for_s=LIFETIME_S
+            net.account("bank-b"), "900.00", "USD", allow_hold=True, valid_for_s=LIFETIME_S
         )
         assert isinstance(held, Interim)
         advance_ledger_time(net, clock, decode(held.receipt.transaction).valid_until_ms)
@@ -270,7 +270,7 @@ def test_non_inclusion_proof_does_not_reveal_adjacent_held_payment(
     net = hourly_net
     with connect_new_customer(net) as payer:
         # No other transaction expires in this window, so the payment is the proof's neighbour.
-        held = payer.pay(net.account("bank-b"), "900.00", "USD", may_wait=True, valid_for_s=7_200)
+        held = payer.pay(net.account("bank-b"), "900.00", "USD", allow_hold=True, valid_for_s=7_200)
     assert isinstance(held, Interim)
     until_ms = decode(held.receipt.transaction).valid_until_ms
     advance_ledger_time(net, clock, round_up_to_hour(until_ms))

@@ -34,11 +34,11 @@ def test_authority_recalls_reserved_funds_and_seizes_them(net: RunningNetwork) -
         net.blocking_wallet("bank-a") as bank,
         net.blocking_wallet("central-bank") as authority,
     ):
-        assert authority.change({"role": [{"role": "freeze-authority", "holder": "central-bank"}]})
-        assert authority.appoint([reviewer.account], {})
+        assert authority.apply_change({"role": [{"role": "freeze-authority", "holder": "central-bank"}]})
+        assert authority.set_reviewers([reviewer.account], {})
         authorized = holder.authorize(shop, "300.00", "USD")
         assert bank.restrict(holder.account, RestrictionFlag.REVIEW)
-        held = holder.pay(shop, "200.00", "USD", may_wait=True, wait="ordered")
+        held = holder.pay(shop, "200.00", "USD", allow_hold=True, wait="ordered")
         assert rejection_reason(authority.recall(held)) is RejectReason.NOT_PENDING
         assert authority.restrict(holder.account, RestrictionFlag.NO_DEBITS, order=ORDER)
 
@@ -92,7 +92,7 @@ def test_multi_key_reviewer_needs_cosigner_until_made_authority(
         by_order = reviewer.plan_seizure(other, reviewer.account, "1.00", "USD", order=ORDER)
         with net.blocking_wallet("bank-a") as bank:
             assert [bank.needs_cosigner(plan) for plan in (by_bank, by_order)] == [True, True]
-            assert governor.change(
+            assert governor.apply_change(
                 {"role": [{"role": "freeze-authority", "holder": reviewer.account.hex()}]}
             )
             assert [bank.needs_cosigner(plan) for plan in (by_bank, by_order)] == [True, False]
@@ -125,7 +125,7 @@ def test_rules_with_same_number_have_distinct_labels(net: RunningNetwork) -> Non
         "threshold": "1.00",
     }
     with net.blocking_wallet("central-bank") as governor:
-        assert governor.change({"rule": [rule | {"per": period} for period in ("day", "month")]})
+        assert governor.apply_change({"rule": [rule | {"per": period} for period in ("day", "month")]})
     net.fund(net.account("bank-a"), "2.00")
     output = run_wallet_command(
         "pay", net.account("bank-b").hex(), "2.00", "USD", "--as", "bank-a", "--network", net.folder

@@ -32,7 +32,7 @@ LIMITS = {
             "tier": 1,
             "one_payment": "100.00",
             "in_24_hours": "250.00",
-            "people_decide": "50000.00",
+            "review_limit": "50000.00",
         }
     ]
 }
@@ -51,7 +51,7 @@ class ReviewHarness:
         self.shop = net.account("bank-b")
         net.fund(self.account, "10000.00")
         with net.blocking_wallet("central-bank") as governor:
-            assert isinstance(governor.change(LIMITS), Settled)
+            assert isinstance(governor.apply_change(LIMITS), Settled)
 
 
 @pytest.fixture(scope="module")
@@ -72,27 +72,27 @@ async def test_payment_is_held_until_bank_releases_it(harness: ReviewHarness) ->
         plain = await alice.pay(harness.shop, "200.00", "USD")
         assert isinstance(plain, Rejected)
         balance_before = (await alice.balance(confirmed=True)).minor["USD"]
-        held = await alice.pay(harness.shop, "200.00", "USD", id="rent-7", may_wait=True)
+        held = await alice.pay(harness.shop, "200.00", "USD", id="rent-7", allow_hold=True)
         assert isinstance(held, Interim)
         assert held.state == "held"
         assert not held
         assert (await alice.balance()).minor["USD"] == balance_before - 200_00
-        repeated = await alice.pay(harness.shop, "200.00", "USD", id="rent-7", may_wait=True)
+        repeated = await alice.pay(harness.shop, "200.00", "USD", id="rent-7", allow_hold=True)
         assert isinstance(repeated, Interim)
         assert repeated.reference.digest == held.reference.digest
         with pytest.raises(OutcomeUnknown, match="An earlier payment with this id is not final"):
             await alice.pay(harness.shop, "200.00", "USD", id="rent-7")
-        assert isinstance(await bank.let_go(held), Settled)
-        outcome = await alice.end_of(held, timeout_s=TIMEOUT_S)
+        assert isinstance(await bank.release(held), Settled)
+        outcome = await alice.wait_for_outcome(held, timeout_s=TIMEOUT_S)
         assert isinstance(outcome, Settled)
         assert outcome.payment is not None
         assert outcome.payment.amount_minor == 200_00
         late_denial = await bank.deny(held)
         assert isinstance(late_denial, Rejected)
         assert late_denial.reason is RejectReason.NOT_WAITING
-        for may_wait in (True, False):
+        for allow_hold in (True, False):
             replayed = await alice.pay(
-                harness.shop, "200.00", "USD", id="rent-7", may_wait=may_wait
+                harness.shop, "200.00", "USD", id="rent-7", allow_hold=allow_hold
             )
             assert isinstance(replayed, Settled)
             assert replayed.settled_before
@@ -107,12 +107,12 @@ async def test_denied_and_cancelled_payments_release_funds(harness: ReviewHarnes
     ):
         balance_before = (await alice.balance(confirmed=True)).minor["USD"]
         denied, cancelled = [
-            await alice.pay(harness.shop, "300.00", "USD", may_wait=True) for _ in range(2)
+            await alice.pay(harness.shop, "300.00", "USD", allow_hold=True) for _ in range(2)
         ]
         assert isinstance(await bank.deny(denied), Settled)
         assert isinstance(await alice.cancel(cancelled), Settled)
         outcomes = [
-            await alice.end_of(payment, timeout_s=TIMEOUT_S) for payment in (denied, cancelled)
+            await alice.wait_for_outcome(payment, timeout_s=TIMEOUT_S) for payment in (denied, cancelled)
         ]
         assert [type(outcome) for outcome in outcomes] == [Rejected, Rejected]
         assert [outcome.reason for outcome in outcomes] == [
@@ -131,19 +131,19 @@ async def test_payment_above_threshold_needs_dual_approval(harness: ReviewHarnes
         net.wallet("bank-b") as other_bank,
     ):
         assert isinstance(
-            await bank.appoint([harness.reviewer_account], {"USD": "1000.00"}), Settled
+            await bank.set_reviewers([harness.reviewer_account], {"USD": "1000.00"}), Settled
         )
-        held = await alice.pay(harness.shop, "1500.00", "USD", may_wait=True)
-        foreign = await other_bank.let_go(held)
+        held = await alice.pay(harness.shop, "1500.00", "USD", allow_hold=True)
+        foreign = await other_bank.release(held)
         assert isinstance(foreign, Rejected)
         assert foreign.reason is RejectReason.NOT_WAITING
-        assert isinstance(await reviewer.let_go(held), Settled)
-        assert isinstance(await alice.resolve(held.reference), Interim)
-        repeated = await reviewer.let_go(held)
+        assert isinstance(await reviewer.release(held), Settled)
+        assert isinstance(await alice.fetch_outcome(held.reference), Interim)
+        repeated = await reviewer.release(held)
         assert isinstance(repeated, Rejected)
         assert repeated.reason is RejectReason.SECOND_PERSON
-        assert isinstance(await bank.let_go(held), Settled)
-        assert isinstance(await alice.end_of(held, timeout_s=TIMEOUT_S), Settled)
+        assert isinstance(await bank.release(held), Settled)
+        assert isinstance(await alice.wait_for_outcome(held, timeout_s=TIMEOUT_S), Settled)
 
 
 async def test_limits_report_remaining_amount_and_binding_limit(harness: ReviewHarness) -> None:
@@ -164,7 +164,7 @@ def test_reviewer_lists_and_denies_held_payment_by_cli(harness: ReviewHarness) -
     net = harness.net
     net.start_books()
     with net.blocking_wallet("bank-a", harness.account, harness.alice) as alice:
-        held = alice.pay(harness.shop, "400.00", "USD", may_wait=True)
+        held = alice.pay(harness.shop, "400.00", "USD", allow_hold=True)
     assert isinstance(held, Interim)
 
     def run_cli(*args: str) -> dict[str, Any]:
@@ -178,7 +178,7 @@ def test_reviewer_lists_and_denies_held_payment_by_cli(harness: ReviewHarness) -
         assert result.stderr == ""
         return json.loads(result.stdout)
 
-    held_by_digest = {entry["digest"]: entry for entry in run_cli("waiting", "list")["waiting"]}
+    held_by_digest = {entry["digest"]: entry for entry in run_cli("holds", "list")["waiting"]}
     held_entry = held_by_digest[held.reference.digest.hex()]
     assert (held_entry["amount"], held_entry["asset"], held_entry["payee"]) == (
         "400.00",
@@ -189,9 +189,9 @@ def test_reviewer_lists_and_denies_held_payment_by_cli(harness: ReviewHarness) -
         (finding["rule"], finding["decision"]) for finding in held_entry["findings"]
     ]
     assert held_entry["usual"]["days"] == 30
-    assert run_cli("waiting", "deny", held_entry["digest"])["outcome"] == "settled"
+    assert run_cli("holds", "deny", held_entry["digest"])["outcome"] == "settled"
     assert held_entry["digest"] not in [
-        entry["digest"] for entry in run_cli("waiting", "list")["waiting"]
+        entry["digest"] for entry in run_cli("holds", "list")["waiting"]
     ]
     assert run_cli("account", "limits")["tier"] == 3
 
@@ -202,9 +202,9 @@ def test_payment_settles_only_with_low_fraud_score(harness: ReviewHarness, monke
     net = harness.net
     with net.blocking_wallet("central-bank") as governor:
         score_limit = {"asset": "USD", "tier": 1, "fraud_score": "80 %", "no_score": "wait"}
-        assert isinstance(governor.change({"limit": [score_limit]}), Settled)
+        assert isinstance(governor.apply_change({"limit": [score_limit]}), Settled)
         role = {"role": "score", "holder": harness.reviewer_account.hex()}
-        assert isinstance(governor.change({"role": [role]}), Settled)
+        assert isinstance(governor.apply_change({"role": [role]}), Settled)
     key = (
         LocalSigner.generate()
     )  # a new account, because earlier payments count against the other accounts' limits
@@ -220,23 +220,23 @@ def test_payment_settles_only_with_low_fraud_score(harness: ReviewHarness, monke
                 attestation = service.attest(signed.reference.digest, Subject.SCORE, score)
                 assert isinstance(attestation, Settled)
 
-            return alice.pay(harness.shop, "1.00", "USD", may_wait=True, keep=attest_score)
+            return alice.pay(harness.shop, "1.00", "USD", allow_hold=True, keep=attest_score)
 
         assert isinstance(pay_with_score(120), Settled)
         assert isinstance(pay_with_score(8_000), Interim)
-        assert isinstance(alice.pay(harness.shop, "1.00", "USD", may_wait=True), Interim)
+        assert isinstance(alice.pay(harness.shop, "1.00", "USD", allow_hold=True), Interim)
         assert alice.pay(harness.shop, "1.00", "USD").reason is RejectReason.DECLINED
     with net.blocking_wallet("central-bank") as governor:
         disabled_limit = {"asset": "USD", "tier": 1, "fraud_score": "off"}
-        assert isinstance(governor.change({"limit": [disabled_limit]}), Settled)
+        assert isinstance(governor.apply_change({"limit": [disabled_limit]}), Settled)
 
 
 async def test_unreviewed_payment_expires(harness: ReviewHarness, clock: VirtualClock) -> None:
     async with harness.net.wallet("bank-a", harness.account, harness.alice) as alice:
-        held = await alice.pay(harness.shop, "300.00", "USD", may_wait=True, valid_for_s=LIFETIME_S)
+        held = await alice.pay(harness.shop, "300.00", "USD", allow_hold=True, valid_for_s=LIFETIME_S)
     assert isinstance(held, Interim)
     clock.advance(LIFETIME_S)
     async with harness.net.wallet("bank-a") as bank:
-        outcome = await bank.end_of(held, timeout_s=TIMEOUT_S)
+        outcome = await bank.wait_for_outcome(held, timeout_s=TIMEOUT_S)
     assert isinstance(outcome, Expired)
     assert outcome.reason is RejectReason.NOBODY_DECIDED

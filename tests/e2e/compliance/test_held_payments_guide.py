@@ -9,9 +9,7 @@ from localnet.network import BOOKS, LocalNetwork
 from tests.e2e.commands import add_staff_profile, iter_documented_commands, run_cli_process
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/guides/review-held-payments.md"
-COMPATIBILITY = (PAGE.parents[1] / "reference/compatibility.md").read_text("utf-8")
-SETUP = COMPATIBILITY.partition("### Appoint reviewers without bank.toml")[2].partition("\n##")[0]
-LIMITS = '[[limit]]\nasset = "USD"\ntier = 1\none_payment = "1000"\nin_24_hours = "5000"\npeople_decide = "50000"\n'
+LIMITS = '[[limit]]\nasset = "USD"\ntier = 1\none_payment = "1000"\nin_24_hours = "5000"\nreview_limit = "50000"\n'
 
 
 def test_guide_commands_print_documented_output(network: LocalNetwork) -> None:
@@ -41,6 +39,8 @@ def test_guide_commands_print_documented_output(network: LocalNetwork) -> None:
         )
         for amount in ("8000", "3000")
     ]
+    reviewers = customers["carla"][-1], customers["dev"][-1], "--dual-approval-above", "USD=5000.00"
+    run_cli_process(network, "holds", "set-reviewers", *reviewers, *bank)
     network.start(BOOKS)
     network.wait_for_books()
     placeholders = dict(
@@ -50,7 +50,7 @@ def test_guide_commands_print_documented_output(network: LocalNetwork) -> None:
         "DEV": customers["dev"][-1],
         "CUSTOMER": customers["alice"][-1],
     }
-    for command, expected_lines in iter_documented_commands(SETUP + PAGE.read_text("utf-8")):
+    for command, expected_lines in iter_documented_commands(PAGE.read_text("utf-8")):
         args = [placeholders.get(arg, arg) for arg in command]
         if "--keystore" in args:
             args += ["--password-file", args[-1].replace(".json", ".password")]

@@ -13,6 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from localnet.waiting import TIMEOUT_S, wait_until, wait_until_async
+from tests.books.reviewers import REVIEWER_KEYS, REVIEWERS
 from tallystick import BlockingWallet, Wallet
 from tallystick.deploy.credentials import tokens
 from tallystick.deploy.site.files import edit_settings
@@ -65,7 +66,9 @@ def screened(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ScreenedNetwo
         net.start_books()
         fraud = [sys.executable, "-m", "tallystick", "fraud"]
         import_list = ["screening", "import", "opensanctions", "list.csv", "--name", "test"]
-        subprocess.run([*fraud, *import_list, "--bank", BANK], cwd=net.folder, check=True)
+        reviewers = [f"{name}={key.hex()}" for name, key in REVIEWER_KEYS.items()]
+        for command in import_list, ["screening", "set-reviewers", *reviewers]:
+            subprocess.run([*fraud, *command, "--bank", BANK], cwd=net.folder, check=True)
 
         def is_connected() -> bool:
             url = f"http://127.0.0.1:{port}/readyz"
@@ -125,10 +128,11 @@ async def clear_only_hit(net: RunningNetwork) -> None:
     genesis, issuer = net.file.genesis, tokens.load_issuer(net.folder / "tokens")
     bank = next(entry.id for entry in genesis.participants if entry.name == BANK)
     scopes, expires_s = frozenset({Scope.COMPLIANCE, Scope.READ_OWN}), int(time.time()) + 3_600
-    token = tokens.issue_token(issuer, Terms.of(genesis).chain, "anna", scopes, bank, expires_s)
-    async with Wallet(net.file, token=token) as officer:
-        (hit,) = await wait_until_async(officer.books.hits.listed, "the service stored no hit")
-        await officer.books.hits.clear(hit, "Another company of the same name.")
+    for name, signer in REVIEWERS.items():
+        token = tokens.issue_token(issuer, Terms.of(genesis).chain, name, scopes, bank, expires_s)
+        async with Wallet(net.file, signer=signer, token=token) as officer:
+            (hit,) = await wait_until_async(officer.books.hits.listed, "the service stored no hit")
+            await officer.books.hits.clear(hit, "Another company of the same name.")
 
 
 def test_possible_match_is_held_and_settles_once_cleared(screened: ScreenedNetwork) -> None:
