@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from tests.security.servers import GATEWAY_SUBJECT, RunningServer
+from tests.security.servers import RunningServer
 
 
 @dataclass(frozen=True)
@@ -41,21 +41,20 @@ CALLERS: Mapping[str, Caller | None] = {
     "outbox": Caller("outbox"),
     "other bank's hub": Caller("outbox", bank="other"),
     "bank": Caller(BANK_SCOPES),
-    "other bank": Caller(BANK_SCOPES, bank="other", subject=GATEWAY_SUBJECT),
+    "other bank": Caller(BANK_SCOPES, bank="other"),
     "bank's app": Caller("submit read:own"),
-    "gateway's subject": Caller("submit read:own", subject=GATEWAY_SUBJECT),
     "officer": Caller("read:own compliance"),
     "supervisor": Caller("read:all compliance", bank=None),
     "shop": Caller("submit read:accounts", account="own"),
     "shop with bank scopes": Caller(
-        "submit read:accounts gateway compliance outbox", account="own", subject=GATEWAY_SUBJECT
+        "submit read:accounts gateway compliance outbox", account="own"
     ),
     "other shop": Caller("submit read:accounts", bank="other", account="other"),
 }
 EVERYONE = set(CALLERS)
 AUTHENTICATED = EVERYONE - {"anonymous", "expired"}
 SUPERVISORS = {"read:all", "supervisor"}
-OWN_BANK_PAYERS = {"bank", "bank's app", "gateway's subject"}
+OWN_BANK_PAYERS = {"bank", "bank's app"}
 OWN_BANK = OWN_BANK_PAYERS | {"read:own", "officer"}
 BANKS = OWN_BANK | {"other bank"}
 INSTITUTIONS = BANKS | SUPERVISORS
@@ -375,7 +374,7 @@ PAGES = {
     "POST /sign-out": allow(EVERYONE, 303),
     "GET /static/{name}": allow(EVERYONE),
 }
-GATEWAY_USERS = {"gateway", "bank", "gateway's subject"}
+GATEWAY_USERS = {"gateway", "bank"}
 ACCESS: Mapping[str, Mapping[str, Row]] = {
     "node": NODE,
     "observer": COMMON

@@ -8,7 +8,7 @@ from random import Random
 
 from aiohttp import ClientSession, ClientWebSocketResponse, TCPConnector
 
-from tallystick.network.handshake import PROTOCOL_VERSION, Hello, get_role
+from tallystick.network.handshake import PROTOCOL_VERSION, SUBPROTOCOL, Hello, get_role
 from tallystick.network.transport.peer import Peer
 from tallystick.network.transport.peer_connections import ListenAddress, PeerConnections
 from tallystick.network.transport.tls import (
@@ -30,13 +30,11 @@ class RecordingSink:
     """A sink that records events."""
 
     up: list[NodeId] = field(default_factory=list)
-    is_legacy: dict[NodeId, bool] = field(default_factory=dict)
     down: list[NodeId] = field(default_factory=list)
     frames: list[tuple[NodeId, bytes]] = field(default_factory=list)
 
-    def on_peer_up(self, peer: NodeId, is_legacy: bool = False) -> None:
+    def on_peer_up(self, peer: NodeId) -> None:
         self.up.append(peer)
-        self.is_legacy[peer] = is_legacy
 
     def on_peer_down(self, peer: NodeId) -> None:
         self.down.append(peer)
@@ -107,7 +105,9 @@ class PeerCluster:
         change(context)
         session = ClientSession(connector=TCPConnector(ssl=context))
         port = self.peers[NodeId(target)].port
-        dial = session.ws_connect(f"wss://127.0.0.1:{port}/peer", max_msg_size=2**26)
+        dial = session.ws_connect(
+            f"wss://127.0.0.1:{port}/peer", protocols=(SUBPROTOCOL,), max_msg_size=2**26
+        )
         return session, _await_dial(dial)
 
 

@@ -5,6 +5,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 from aiohttp import web
 from prometheus_client import CollectorRegistry
@@ -27,7 +28,9 @@ from tallystick.services.fraud.health import FraudServiceStatus as FraudProgress
 from tallystick.services.iso.api import GatewayApiDependencies, make_iso_app
 from tallystick.services.relay import health as relay
 from tallystick.services.relay.publisher import RelayStatus as RelayProgress
+from tallystick.services.runtime.level_wait import LevelWait
 from tallystick.services.sql.connections import open_database
+from tallystick.wallet.core.required_level import REQUIRED_LEVEL
 from tests.books.fraud_alert_scenario import build_fraud_alert_scenario
 from tests.books.harness import BooksHarness
 from tests.books.ledgers import ALDER, CEDAR
@@ -35,8 +38,6 @@ from tests.books.page_client import SECRET
 from tests.security.api_harness import OWN, THIRD, NodeApiHarness
 from tests.security.raw_client import RawHttpsClient
 from tests.unit.services.iso.harness import GatewayHarness
-
-GATEWAY_SUBJECT = "alder-gateway"
 
 
 @dataclass(frozen=True)
@@ -176,16 +177,14 @@ def _build_books_app(harness: BooksHarness) -> web.Application:
 
 
 def _build_gateway_app(folder: Path, harness: BooksHarness, stack: ExitStack) -> web.Application:
-    """Return the gateway of Alder Bank. Its own token has expired: only the subject matters."""
+    """Return the gateway of Alder Bank."""
     gateway = GatewayHarness(folder, open_database(f"sqlite:///{folder / 'books.sqlite'}"))
     gateway.uses_folders = False
     harness.run(gateway.start())
     stack.callback(gateway.vault.close)
     stack.callback(lambda: harness.run(gateway.database.close()))
-    token_file = folder / "gateway.jwt"
-    token_file.write_text(
-        harness.token("submit read:own", ALDER, sub=GATEWAY_SUBJECT, exp=1) + "\n"
-    )
+    level = LevelWait(AsyncMock(return_value=REQUIRED_LEVEL))
+    harness.run(level.wait())
     workers = gateway.intake, gateway.inbox, gateway.answers, gateway.worker, gateway.metrics
     parts = GatewayApiDependencies(
         ALDER,
@@ -194,8 +193,8 @@ def _build_gateway_app(folder: Path, harness: BooksHarness, stack: ExitStack) ->
         CollectorRegistry(),
         gateway.outbox,
         gateway.vault,
+        level,
         1,
-        token_file,
     )
 
     async def handle_interbank(_: web.Request) -> web.Response:

@@ -12,15 +12,16 @@ from tallystick.network.proofs.receipts import BUNDLE, build_receipt, strip_find
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.sync.ledger_reader import LedgerReader
+from tests.books.ledgers import build_everyday_scenario
 from tests.security.api_harness import OWN, NodeApiHarness
-from tests.unit.wallet.books_network import build_level_2_ledger
 
 
 @pytest.mark.parametrize(("scopes", "is_told"), [("submit", True), ("submit read:accounts", False)])
 def test_submission_response_includes_findings_only_for_bank(
     tmp_path: Path, scopes: str, is_told: bool
 ) -> None:
-    reader, height = LedgerReader(build_level_2_ledger().ledger), len(build_level_2_ledger().blocks)
+    day = build_everyday_scenario()
+    reader, (height, _) = LedgerReader(day.fake_ledger.ledger), day.places["SETTLED"]
     full_receipt = reader.receipt(height, 0)
     assert full_receipt.findings is not None
     expected = full_receipt if is_told else strip_findings(full_receipt)

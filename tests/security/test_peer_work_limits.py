@@ -168,7 +168,6 @@ def test_copy_behind_junk_does_not_hold_up_a_payment(route, monkeypatch):
 
 
 def test_attached_payments_are_verified_at_a_limited_rate(monkeypatch):
-    monkeypatch.setattr(peer_intake, "allows_attached_payments", lambda _: True)
     network = start_network(monkeypatch)
     orphans = [AttachedPayments(((bytes(32), network.pay()),)) for _ in range(3)]
     assert [len(list_verified(network, message)) for message in orphans] == [1, 0, 0]

@@ -601,17 +601,18 @@ async def test_report_is_exchanged_only_between_admitted_validators(cluster: Pee
     assert await observer.fetch_report(peer, peer.node) is None
 
 
-@pytest.mark.parametrize("legacy_end", ["neither", "dialler", "listener"])
-async def test_both_ends_learn_whether_the_subprotocol_is_shared(cluster, monkeypatch, legacy_end):
+@pytest.mark.parametrize("earlier_end", ["dialler", "listener"])
+async def test_peer_without_the_subprotocol_is_told_to_upgrade(cluster, monkeypatch, earlier_end):
     def omit_protocols(original):
         return lambda *arguments, **options: original(*arguments, **options | {"protocols": ()})
 
-    if legacy_end == "dialler":
+    if earlier_end == "dialler":
         monkeypatch.setattr(ClientSession, "ws_connect", omit_protocols(ClientSession.ws_connect))
-    elif legacy_end == "listener":
+    else:
         constructor = omit_protocols(web.WebSocketResponse.__init__)
         monkeypatch.setattr(web.WebSocketResponse, "__init__", constructor)
-    _, listener = await cluster.start(1, (0,))
-    _, dialler = await cluster.start(0, (1,))
-    await wait_until_async(lambda: listener.up and dialler.up)
-    assert listener.is_legacy[0] == dialler.is_legacy[1] == (legacy_end != "neither")
+    with capture_logs() as logs:
+        _, listener = await cluster.start(1, (0,))
+        _, dialler = await cluster.start(0, (1,))
+        await wait_until_async(lambda: "connects only to release 0.6.0 or later" in str(logs))
+    assert listener.up == dialler.up == []

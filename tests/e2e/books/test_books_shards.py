@@ -8,14 +8,13 @@ from uuid import uuid4
 import pytest
 from typer.testing import CliRunner
 
-from localnet.gateway import LocalGateway
-from localnet.network import LocalNetwork
 from tallystick.cli.books.commands import books_app
 from tallystick.common.errors import OperationalError
 from tallystick.services.books.sync import resharding
 from tallystick.services.runtime.books_config import load_config
 from tallystick.wallet.errors import NotAccepted
 from tallystick.wallet.transport.network_file import NetworkFile
+from tests.e2e.gateway.gateway_network import run_gateway_network
 from tests.e2e.gateway.stepped_gateway import (
     build_message,
     fetch_payee_balance,
@@ -91,16 +90,19 @@ def test_gateway_works_on_shard_restored_from_full_backup(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(resharding.rebuild, "drop_replaced_generations", _skip_drop_replaced)
-    with run_network(tmp_path / "network", members=1) as network:
-        config, uetrs = network.folder / "books/books.toml", [str(uuid4()), str(uuid4())]
+    with run_gateway_network(tmp_path / "network") as network:
+        config, uetrs = network.books_config, [str(uuid4()), str(uuid4())]
 
         def run_books(*args: object) -> None:
             result = CliRunner().invoke(books_app, [*map(str, args), "--config", str(config)])
             assert result.exit_code == 0, result.output
 
-        network.fund(network.account("bank-a"), "9.00", "EUR")
+        network.fund(network.settlement("bank-a"), "9.00", "EUR")
         asyncio.run(pay_directly(network, uetrs[0]))
         network.start_books()
+        payee = {"name": "bank-b", "account": network.settlement("bank-b").hex(), "bic": "BANKFRPP"}
+        with network.blocking_wallet("bank-a") as bank:
+            bank.books.payees.add([payee])
         run_books("backup", "--to", tmp_path / "backups")
         network.stop_books()
         for file in config.parent.glob("*.sqlite*"):
@@ -111,16 +113,15 @@ def test_gateway_works_on_shard_restored_from_full_backup(
         network.start_books()
 
         async def send_through_gateway(bank: str) -> list[str]:
-            hub = LocalGateway(LocalNetwork(network.folder), bank, passes=False)
-            await asyncio.to_thread(hub.create_config)
-            async with run_gateway(hub.folder) as gateway:
+            async with run_gateway(network.gateways[bank].folder, books=config) as gateway:
                 statuses = await gateway.answers(*map(build_message, uetrs))
                 return statuses + await gateway.resolve(uetrs[0], is_paid=True)
 
         assert asyncio.run(send_through_gateway("bank-a")) == ["ACSC", "PDNG", "ACSC"]
         assert asyncio.run(fetch_payee_balance(network)) == 2_00
-        with network.blocking_wallet("bank-a") as payer:
+        with network.gateways["bank-a"].open_wallet() as payer:
             payer.balance(confirmed=True)  # makes `history` wait for the latest block
-            assert sum(not entry.is_marker for entry in payer.history(receipts=True)) == 3
+            entries = payer.history(asset="EUR", receipts=True)
+            assert sum(not entry.is_marker for entry in entries) == 3
         with pytest.raises(OperationalError, match=r"needs bank-b, .* has only bank-a"):
             asyncio.run(send_through_gateway("bank-b"))

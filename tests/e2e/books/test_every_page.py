@@ -356,7 +356,7 @@ def sign_screening_decisions(site: Site) -> None:
     reviewers = {"Anna": key_signer(ANNA).key, "Ben": key_signer(BEN).key}
     write = harness.database.write_durably
     harness.run(write(append_entry, ALDER, Start(reviewers, Settings(True), {}, {}, b"")))
-    harness.run(write(request_change, ALDER, Settings(four_eyes=False)))
+    harness.run(write(request_change, ALDER, Settings(True, removal_allowance=1)))
     token = harness.token("read:own submit compliance", ALDER, sub="anna.keller")
     with site.visit_with_token(token, ANNA) as user:
         user.open(case, "case_file")
@@ -381,7 +381,7 @@ def sign_screening_decisions(site: Site) -> None:
             user.open("/cases", "cases")
             user.press("Approve", "screening_sign")
             user.press("Sign and submit", "cases")
-    assert not harness.run(harness.database.read(read_policy, ALDER)).is_enforced
+    assert harness.run(harness.database.read(read_policy, ALDER)).settings.removal_allowance == 1
 
 
 def review_fraud_alert(site: Site) -> None:

@@ -8,8 +8,9 @@ from pathlib import Path
 from unittest.mock import Mock, patch
 
 import pytest
-from sqlalchemy import text
+from sqlalchemy import insert, text
 
+from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.services.books.backup import key_reconciliation
@@ -19,7 +20,11 @@ from tallystick.services.books.people.erasure import load_subject_data
 from tallystick.services.compliance.cases.filing import file_alerts
 from tallystick.services.compliance.screening import hits as screening_hits
 from tallystick.services.compliance.screening import lists as screening_lists
+from tallystick.services.database.migration_runner import VERSION_TABLE, has_pending_migrations
 from tallystick.services.database.store import notes
+from tallystick.services.database.tables.gateway import GATEWAY
+from tallystick.services.database.tables.upgrades import CONFIRMATIONS, REQUIRED_REVISIONS
+from tallystick.services.database.upgrade_confirmation import is_confirmation_due
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.personal_data import online_scrub
 from tallystick.services.personal_data.identifiers import ledger_account_identifier, name_identifier
@@ -27,9 +32,11 @@ from tallystick.services.personal_data.key_database import KeyDatabaseBusy
 from tallystick.services.personal_data.record_kinds import RecordKind
 from tallystick.services.sql import row_spool
 from tallystick.services.sql.connections import open_database
+from tallystick.services.sql.leases import LEASES, create_lease_table
 from tests.books.customers import BANK_VIEWER
 from tests.books.keys import leave_draft
 from tests.books.purges import purge_now
+from tests.books.released_schemas import PREVIOUS_HEADS
 from tests.unit.services.books import installation as installations
 from tests.unit.services.books.installation import Installation
 from tests.unit.services.fraud.screening.screening_bank import blocked_payments
@@ -66,6 +73,27 @@ async def test_purge_waits_for_a_backup_of_the_search_secrets(site, monkeypatch)
         monkeypatch.setattr(books.keys.keys, "scrub_secrets", scrub)
         await purge_now(books)
     assert scrub.call_count == 2
+
+
+async def test_backup_of_the_previous_release_is_migrated_but_not_confirmed(site):
+    def imitate_running_release(store):
+        for table in (CONFIRMATIONS, REQUIRED_REVISIONS):
+            table.drop(store)
+        store.execute(text(f"DELETE FROM {VERSION_TABLE}"))
+        heads = [{"head": head} for head in PREVIOUS_HEADS]
+        store.execute(text(f"INSERT INTO {VERSION_TABLE} VALUES (:head)"), heads)
+        store.execute(insert(GATEWAY).values((1, 2, b"", b"", 0)))
+        create_lease_table(store)
+        store.execute(insert(LEASES).values(("follower 7", "old", unix_ms() + 600_000, 0)))
+
+    async with site.running() as books:
+        await books.database.write_durably(imitate_running_release)
+    await site.restore(await asyncio.to_thread(site.back_up))
+    database = open_database(site.url)
+    assert not await database.read(has_pending_migrations)
+    assert await database.read(is_confirmation_due)
+    await database.close()
+    assert await site.state() == EVERYTHING
 
 
 async def test_restore_keeps_later_erasures_and_holds(site):

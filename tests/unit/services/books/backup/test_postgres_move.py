@@ -7,16 +7,16 @@ from itertools import count
 from types import SimpleNamespace
 
 import pytest
-from sqlalchemy import text
+from sqlalchemy import select, text
 
 from tallystick.cli.bank.operations import move_database
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank import database_move
 from tallystick.services.books.backup import postgres_move
 from tallystick.services.books.backup.key_reconciliation import prepare_databases
-from tallystick.services.database.migration_runner import read_required_revisions
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.store import payment_references as references
+from tallystick.services.database.tables.upgrades import REQUIRED_REVISIONS
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.services.runtime.books_config import database_url, load_config
 from tallystick.services.sql.connections import open_database
@@ -89,7 +89,7 @@ def test_interrupted_move_completes_and_never_leaves_two_writable_copies(
     payment_count = bank.run(read_data)
     with closing(sqlite3.connect(bank.file)) as store, store:
         store.execute("insert into sqlite_sequence values ('compliance_alerts', 41)")
-    required = bank.run(lambda connection, _: read_required_revisions(connection))
+    required = bank.run(lambda connection, _: set(connection.scalars(select(REQUIRED_REVISIONS))))
     late_process = sqlite3.connect(bank.file)  # it takes its first lock after the move
     for step in (
         (postgres_move, "forbid_writes", 2),
@@ -105,7 +105,11 @@ def test_interrupted_move_completes_and_never_leaves_two_writable_copies(
     bank.move()
 
     assert bank.run(read_data) == payment_count > 0
-    assert bank.run(lambda connection, _: read_required_revisions(connection)) == required != set()
+    assert (
+        bank.run(lambda connection, _: set(connection.scalars(select(REQUIRED_REVISIONS))))
+        == required
+        != set()
+    )
     next_alert = text("select nextval('compliance_alerts_number_seq')")
     assert bank.run(lambda connection, _: connection.scalar(next_alert)) == 42
     assert f'# ours\ndatabase = "{urls[0]}"' in (bank.folder / "bank.toml").read_text()

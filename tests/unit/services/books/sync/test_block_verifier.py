@@ -114,8 +114,8 @@ def test_certified_fork_is_distinguished_from_forgery() -> None:
     verifier.verify_next_range(next(iter_encoded_ranges(main_chain)))
     with pytest.raises(DivergentHistory):
         verifier.verify_next_range(bytes(build_range_response(fork, fork.ledger.height).run))
-    proof = bytes(build_range_response(fork, 1).run)
+    proof = bytes(build_range_response(fork, verifier.height).run)
     assert verifier.is_conflicting_range(proof)
     certificate = replace(BLOCK_RUN.decode(proof).certificate, view=7)
     assert not verifier.is_conflicting_range(modify_range(proof, certificate=certificate))
-    assert not verifier.is_conflicting_range(next(iter_encoded_ranges(main_chain)))
+    assert not verifier.is_conflicting_range(next(iter_encoded_ranges(main_chain, verifier.height)))

@@ -87,7 +87,9 @@ def list_merged_spans(connection) -> list[tuple[int, int]]:
 
 
 def count_stored_bytes(connection) -> int:
-    return connection.scalar(select(func.sum(func.length(RECORDS.c.data))))
+    """Return the size of the ranges after the upgrades."""
+    query = select(func.sum(func.length(RECORDS.c.data)))
+    return connection.scalar(query.where(RECORDS.c.last > UPGRADE_BLOCKS))
 
 
 async def verify_stored_blocks(database, source):
