@@ -54,6 +54,7 @@ class Incoming:
     uetr: str
     message: NewMessage
     raw: bytes
+    is_for_customer: bool = False
 
     @property
     def id(self) -> bytes:
@@ -138,7 +139,7 @@ class ReceivingBank:
         raw = self.ledger.make_transfer(
             self.birch, payee, AMOUNT_MINOR, payment_id=id_, payload_root=root
         )
-        return Incoming(uetr, new, raw)
+        return Incoming(uetr, new, raw, payee != self.account)
 
     def store_message(self, message: NewMessage) -> None:
         (row,) = interbank_store.encrypt_messages(self.vault, [message], {})
@@ -188,7 +189,9 @@ class ReceivingBank:
         self.ledger.seal(self.ledger.make_issue(self.account, AMOUNT_MINOR))
 
     def is_delivered(self, incoming: Incoming) -> bool:
-        return (self.folder / "received" / f"{incoming.id.hex()}-{BIRCH}.xml").exists()
+        """A payment to a customer's ledger account is delivered as `credited`."""
+        kind = "credited" if incoming.is_for_customer else "received"
+        return (self.folder / kind / f"{incoming.id.hex()}-{BIRCH}.xml").exists()
 
     def read_return(self, incoming: Incoming):
         """Return the pacs.004 that the gateway has stored for a payment, or None."""

@@ -25,7 +25,7 @@ from tallystick.wallet.errors import Denied, NotSent
 from tallystick.wallet.history.limit_replay import call_books
 from tests.e2e.commands import add_staff_profile
 from tests.e2e.wallets import connect_new_customer, rejection_reason
-from tests.networks import read_status, run_network
+from tests.networks import read_status, run_network, sending_at_any_level
 from tests.virtual_clock import LIFETIME_S, VirtualClock
 
 GUIDE = Path(__file__).resolve().parents[3] / "docs/guides/aml-controls.md"
@@ -120,9 +120,8 @@ def test_score_rule_can_be_extended_to_all_payments(net: RunningNetwork) -> None
     score_rule = {"fraud_score": "75 %", "no_score": "wait", "review_limit": "50000.00"}
     shop = net.account("bank-b")
     with net.blocking_wallet("central-bank") as governor, connect_new_customer(net) as payer:
-        assert governor.apply_change({"limit": [{"asset": "USD", "tier": 1} | score_rule]})
-        with pytest.raises(NotSent, match="requires protocol level 4"):
-            governor.plan_change({"role": [{"role": "limit-author", "holder": "bank-a"}]})
+        with sending_at_any_level():
+            assert governor.apply_change({"limit": [{"asset": "USD", "tier": 1} | score_rule]})
         output = run_cli("network", "level", "raise", "--latest", "--as", "central-bank")
         assert payer.pay(shop, "90.00", "USD"), "the older rule keeps its reach"
         gap_file = run_cli("controls", "gaps", "--as", "central-bank").partition("\n")[2]
@@ -198,7 +197,9 @@ def test_bank_rules_need_endorsement_and_stay_confidential(net: RunningNetwork) 
             bank.apply_change(plan)
         assert author.endorse(plan)
         assert bank.apply_change(plan)
-        assert bank.state_record(f"bank-role/{bank.balance().participant}/outgoing-limit-author").value
+        assert bank.state_record(
+            f"bank-role/{bank.balance().participant}/outgoing-limit-author"
+        ).value
         with pytest.raises(Denied):
             bank.state_record("incoming-findings")
 

@@ -86,8 +86,9 @@ class FraudHarness:
             self.fake_ledger.make_holdable_payment(self.alice, self.bob, amount_minor)
             for amount_minor in amounts_minor
         ]
+        required = range(len(transactions))  # as a node states under a rule that waits for scores
         self.fake_ledger.seal(
-            *await self.answers.score_payments(transactions, self.fake_ledger.now_ms)
+            *await self.answers.score_payments(transactions, self.fake_ledger.now_ms, required)
         )
         self.fake_ledger.now_ms += later_ms
         return self.fake_ledger.seal(*transactions)

@@ -23,6 +23,7 @@ from tallystick.services.fraud.key_check import KeyCheck
 from tallystick.services.fraud.payment_source import BEFORE_ALL
 from tallystick.services.fraud.score_recorder import read_recorded_position
 from tallystick.services.runtime import level_wait
+from tallystick.testing import free_base_port
 from tallystick.wallet.core.required_level import describe_required_upgrade
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.ledgers import ALDER, FakeLedger
@@ -96,7 +97,7 @@ async def test_service_waits_for_level_10_and_says_so(database, tmp_path, monkey
     payer = ledger.open(ALDER)
     ledger.seal(ledger.make_issue(payer, 5_00), ledger.make_transfer(payer, ledger.open(ALDER), 1))
     folders = {name: tmp_path / name for name in ("models", "rules", "state")}
-    config = FraudConfig(listen="127.0.0.1:0", **folders)
+    config = FraudConfig(listen=f"127.0.0.1:{free_base_port(1)}", **folders)
 
     async def wait_for_causes(*causes):
         async def has_causes():

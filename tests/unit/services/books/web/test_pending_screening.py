@@ -6,7 +6,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 from msgspec.structs import replace
-from sqlalchemy import insert, select
+from sqlalchemy import select
 
 from tallystick.common.errors import InvariantError, OperationalError
 from tallystick.network.proofs.uetr_ids import derive_payment_id
@@ -26,7 +26,6 @@ from tallystick.services.database.store.customer_payments import (
     CustomerPayment,
     add_customer_payments,
 )
-from tallystick.services.database.tables.gateway import GATEWAY
 from tallystick.services.database.tables.screening import BLOCKED, REQUESTS
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.decision import ScreeningResult
@@ -49,8 +48,6 @@ def gateway(request, tmp_path_factory):
         patch("tests.books.receiving_bank.SCREENING_ROW", replace(SCREENING_ROW, if_missing=2)),
         open_receiving_bank(tmp_path_factory.mktemp("pending"), url) as gateway,
     ):
-        owner = insert(GATEWAY).values((1, ALDER, gateway.account.account, b"", 0))
-        write(gateway, lambda connection: connection.execute(owner).rowcount)
         yield gateway
 
 

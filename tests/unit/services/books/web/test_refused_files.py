@@ -12,7 +12,7 @@ from tests.unit.network.iso20022.samples import sample_document
 def test_payments_around_an_error_raise_hits_although_they_share_a_uetr(tmp_path):
     names = "Korvath Dulsimer", "Zandor Quellish", "Malvern Ostrakh"
     first, second, third = (sample_document().replace("Müller &amp; Söhne", n) for n in names)
-    invalid = sample_document().replace("1250.75", "much")
+    invalid = sample_document().replace("pacs.008.001.08", "pacs.999.001.01")
     with open_receiving_bank(tmp_path) as gateway:
         for name in names:
             gateway.bank.import_name(name)

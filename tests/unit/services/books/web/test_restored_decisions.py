@@ -23,12 +23,10 @@ from tallystick.services.database.tables.restores import IDENTITY
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.fraud.screening.administration import read_bank_status
 from tallystick.services.fraud.screening.incoming_payments import DISCARD_INTERVAL_MS
-from tallystick.services.iso.identity import Identity
 from tallystick.services.iso.inquiries.payment_finder import PaymentFinder
 from tallystick.services.iso.inquiries.shared_reads import SharedReads
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.status.lookups import PaymentUse, Unused
-from tallystick.services.iso.store.store_ownership import acquire
 from tallystick.services.personal_data.identifiers import iban_identifier
 from tallystick.services.sql.connections import open_database
 from tests.books.ledgers import ALDER
@@ -172,8 +170,7 @@ def test_rejection_of_a_lost_message_is_withheld_after_a_restore(gateway):
     ledger = Mock(before=Mock(look_up=look_up))
     finder = PaymentFinder(SharedReads(gateway.database, gateway.vault, None, ledger, ledger), None)
     original = Original(None, None, PaymentIds(None, None, None, UETR), None, None)
-    identity, write = Identity(bank=ALDER, account=gateway.account.account), gateway.database.write
-    gateway.run(write(acquire, identity, (), b"holder", 1, ()))
+    write = gateway.database.write
     assert gateway.run(finder.find(original)).verdict.status == "RJCT"
     gateway.run(write(reopen_decisions, gateway.vault, 1))
     payment = gateway.run(finder.find(original))

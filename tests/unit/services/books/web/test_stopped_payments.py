@@ -74,6 +74,20 @@ def report_rejection(gateway, raw):
     return decide_refund(gateway, decode_canonical(raw).id, is_repeat=False)
 
 
+def refuse_payment(gateway, creditor):
+    """Return a function that reports the status of a payment whose id a marker has used."""
+    message = parse_single_message(sample_document().replace("Boulangerie Petit", creditor))
+    person = gateway.vault.get_or_create_person("name:debtor")
+    row = SimpleNamespace(number=1, key=urandom(32), people=person, is_resolved_as_paid=None)
+    failure = [(row, message)], {1: Verdict("RJCT", is_from_marker=True)}
+
+    def report_status():
+        return gateway.run(build_refund_gate(gateway).withhold(*failure))[1].status
+
+    assert report_status() == "PDNG"
+    return report_status
+
+
 def test_confirming_blocks_a_held_payments_amount_and_nothing_else(gateway, monkeypatch):
     name, ledger = "Halvard Isenkrau", gateway.ledger
     fund(gateway, 10_00)
@@ -166,11 +180,10 @@ def test_expiry_blocks_the_amount_and_the_hub_refunds_nothing_until_the_decision
 
 def test_rejection_waits_for_screening_and_for_a_hit_on_a_payment_that_was_never_ordered(gateway):
     gateway.bank.import_name("Lorcan Theviade")
-    listed = prepare_payment(gateway, "Lorcan Theviade", 1)
-    clean = prepare_payment(gateway, "Henrike Aldous", 1)
-    assert [report_rejection(gateway, raw) for raw in (listed, clean)] == ["PDNG", "PDNG"]
+    reports = [refuse_payment(gateway, name) for name in ("Lorcan Theviade", "Henrike Aldous")]
+    assert [report() for report in reports] == ["PDNG", "PDNG"]
     gateway.screen()
-    assert [report_rejection(gateway, raw) for raw in (listed, clean)] == ["PDNG", "RJCT"]
+    assert [report() for report in reports] == ["PDNG", "RJCT"]
 
 
 def test_second_request_for_a_failed_payments_screening_keeps_its_result(gateway):
@@ -373,14 +386,14 @@ def test_list_is_in_force_only_after_attested_and_pending_payments_are_checked(t
 def test_rejection_after_a_restore_waits_for_the_lists(tmp_path):
     def report_rejections():
         gateway.screen()
-        return [report_rejection(gateway, raw) for raw in payments]
+        return [report() for report in reports]
 
     with open_receiving_bank(tmp_path) as gateway:
         name = "Halvard Isenkrau"  # whom only an import after the backup has listed
-        payments = [prepare_payment(gateway, name, 1_00)]
+        reports = [refuse_payment(gateway, name)]
         gateway.screen()
         gateway.run(gateway.database.write(reopen_decisions, gateway.vault, gateway.ledger.now_ms))
-        payments += [prepare_payment(gateway, resent, 1_00) for resent in (name, "Marta Quill")]
+        reports += [refuse_payment(gateway, resent) for resent in (name, "Marta Quill")]
         assert report_rejections() == ["PDNG", "PDNG", "PDNG"]
         gateway.bank.import_name(name)
         assert report_rejections() == ["PDNG", "PDNG", "RJCT"]

@@ -21,6 +21,7 @@ from tallystick.services.compliance.cases.actions import (
 from tallystick.services.compliance.cases.actions import CaseAction as Do
 from tallystick.services.compliance.cases.filing import file_alerts
 from tallystick.services.compliance.cases.queries import CaseQuery, list_cases, load_case_file
+from tallystick.services.compliance.cases.signed_changes import list_case_statements
 from tallystick.services.compliance.cases.views import CaseOutcome
 from tallystick.services.compliance.fraud_alerts.dispositions import record_disposition
 from tallystick.services.compliance.screening.hits import load_hits
@@ -29,6 +30,7 @@ from tests.books.fraud_alert_scenario import MANY_PAYERS, build_fraud_alert_scen
 from tests.books.held_payment_scenario import build_held_payment_scenario
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, load_books
 from tests.books.mule_scenario import ANNA, BIRCH_OFFICER, DAY_MS, LISTED_NAME, build_mule_scenario
+from tests.books.reviewers import REVIEWERS, sign, start_log
 
 STORY = build_mule_scenario()
 NOW = STORY.fake_ledger.now_ms
@@ -174,9 +176,16 @@ async def test_sanctions_hit_shortens_deadline_and_blocks_closing(books, vault):
     assert case.summary.deadline_ms == NOW + 2 * DAY_MS
     with pytest.raises(Refused, match="every sanctions hit"):
         await change_case(books, ANNA, 1, CLOSE, NOW)
-    for action, state in ((Do.CONFIRM_HIT, "confirmed"), (Do.CLEAR_HIT, "cleared")):
-        await change_case(books, ANNA, 1, CaseChange(action, "Checked.", alert=hit_alert.id), NOW)
-        assert (await books.database.read(load_hits, vault, ALDER, [hit]))[0].state == state
+    await books.database.write_durably(start_log, vault, ALDER)
+    change = CaseChange(Do.CONFIRM_HIT, "Checked.", alert=hit_alert.id)
+    await change_case(books, ANNA, 1, change, NOW)
+    assert (await books.database.read(load_hits, vault, ALDER, [hit]))[0].state == "confirmed"
+    (statement,) = await books.run_query(list_case_statements, ALDER, case)
+    for signer in REVIEWERS.values():
+        signature = sign(signer, statement)
+        change = CaseChange(Do.CLEAR_HIT, "Checked.", alert=hit_alert.id, signature=signature)
+        await change_case(books, ANNA, 1, change, NOW)
+    assert (await books.database.read(load_hits, vault, ALDER, [hit]))[0].state == "cleared"
     await change_case(books, ANNA, 1, CLOSE, NOW)
 
 

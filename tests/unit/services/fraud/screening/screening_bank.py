@@ -17,7 +17,7 @@ from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.database.tables.screening import BLOCKED
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
-from tallystick.services.fraud.screening.list_import import import_list
+from tallystick.services.fraud.screening.list_import import import_list, remove_list
 from tallystick.services.fraud.screening.rescreening import BackgroundScreening
 from tallystick.services.fraud.screening.screener import Screener
 from tallystick.services.personal_data import payee_directory
@@ -66,6 +66,12 @@ class ScreeningBank:
         """Import a list as the operator alone can."""
         await self.database.write_durably(import_list, bank, "test", SanctionsList(entries), 1)
         await self.screener.reload_lists()
+
+    async def remove_list(self, name: str) -> None:
+        """Take a list out of force, with the reviewers' signatures."""
+        assert not await self.database.write_durably(remove_list, ALDER, name, 2)
+        await self.database.write_durably(sign_proposals, ALDER)
+        assert await self.database.write_durably(remove_list, ALDER, name, 2)
 
     async def name(
         self, holder: AccountHolder, name: str, iban: str = "", bank: int = ALDER, **details: str

@@ -146,7 +146,7 @@ async def test_required_assessment_cannot_be_saved_for_later(env, is_required):
         ledger.make_transfer(env.payer, payee, 1_00) for payee in (env.other, env.listed)
     ]
     required = (0, 1, 7) if is_required else ()
-    attestations = await env.handler.score_payments(transactions, ledger.now_ms, True, required)
+    attestations = await env.handler.score_payments(transactions, ledger.now_ms, required)
     assert len({TRANSACTION.decode(raw).valid_until_ms for raw in attestations}) == 1
     ledger.seal(*attestations)
     rekeyed, first = ledger.seal(ledger.make_key_replacement(env.payer, new_key), transactions[0])
@@ -156,9 +156,7 @@ async def test_required_assessment_cannot_be_saved_for_later(env, is_required):
     resigned = ledger.purse.sign(
         replace(TRANSACTION.decode(transactions[0]), witnesses=()), new_key
     )
-    (later_attestation,) = await env.handler.score_payments(
-        [resigned], ledger.now_ms, True, required
-    )
+    (later_attestation,) = await env.handler.score_payments([resigned], ledger.now_ms, required)
     assert Assessment.from_value(TRANSACTION.decode(later_attestation).value).screening_hit
     assert ledger.seal(later_attestation)[0].reason == RejectReason.ID_TAKEN.number
     assert ledger.seal(resigned)[0].status == (Status.REJECTED if is_required else Status.SETTLED)

@@ -9,7 +9,6 @@ from tallystick.services.fraud.screening.administration import read_bank_status
 from tallystick.services.fraud.screening.embargoes import read_embargoes, replace_embargoes
 from tallystick.services.fraud.screening.entries import ListEntry
 from tallystick.services.fraud.screening.free_text import PhraseFinder
-from tallystick.services.fraud.screening.list_import import remove_list
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tests.books.ledgers import ALDER
 from tests.unit.network.iso20022.samples import sample_document
@@ -83,7 +82,7 @@ async def test_party_in_embargoed_country_is_a_hit(bank, parties, old, new):
     await bank.publish_list(VARNIK)
     assert await screen_message(bank, parties) is False
     assert await screen_message(bank, parties, old, new)
-    await bank.database.write_durably(remove_list, ALDER, EMBARGO_LIST, 2)
+    await bank.remove_list(EMBARGO_LIST)
     await bank.screener.reload_lists()
     assert await screen_message(bank, parties, old, new) is False
 

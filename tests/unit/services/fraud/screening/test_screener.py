@@ -18,7 +18,7 @@ from tallystick.services.database.tables.screening import BLOCKED, HITS, LISTS, 
 from tallystick.services.fraud.screening import loaded_lists, rescreening
 from tallystick.services.fraud.screening.administration import read_bank_status
 from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
-from tallystick.services.fraud.screening.list_import import import_list, remove_list
+from tallystick.services.fraud.screening.list_import import import_list
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.record_kinds import DataSubject
@@ -252,7 +252,7 @@ async def test_corrupt_list_does_not_replace_loaded_list(bank, parties):
     corrupt_digest = update(LISTS).values(digest=bytes(32))
     await bank.database.write_durably(lambda connection: connection.execute(corrupt_digest))
     await bank.screener.reload_lists()
-    assert "corrupt" in bank.screener.status.list_error
+    assert "import it again" in bank.screener.status.list_error
     assert await bank.is_hit(parties.own, parties.payee)
     assert await bank.is_hit(parties.own, parties.twin) is None
     await bank.publish_list(VARNIK)
@@ -292,7 +292,7 @@ async def test_outdated_list_reports_hits_but_never_clears_payment(bank, parties
 async def test_access_log_records_each_list_change(bank):
     for entries in ((VARNIK,), (VARNIK,), (VARNIK, BRINEHOLM)):
         await bank.publish_list(*entries)
-    await bank.database.write_durably(remove_list, ALDER, "test", 2)
+    await bank.remove_list("test")
     assert [(row.institution, row.subject) for row in await read_rows(bank, ACCESS_LOG)] == [
         (ALDER, f"sanctions list test: {change}")
         for change in ("version 1 imported", "version 2 imported", "removed")
