@@ -97,12 +97,17 @@ def test_gateway_works_on_shard_restored_from_full_backup(
             result = CliRunner().invoke(books_app, [*map(str, args), "--config", str(config)])
             assert result.exit_code == 0, result.output
 
+        async def add_payee() -> None:
+            account = network.settlement("bank-b").hex()
+            async with network.wallet("bank-a") as bank:
+                await bank.books.payees.add(
+                    [{"name": "bank-b", "account": account, "bic": "BANKFRPP"}]
+                )
+
         network.fund(network.settlement("bank-a"), "9.00", "EUR")
         asyncio.run(pay_directly(network, uetrs[0]))
         network.start_books()
-        payee = {"name": "bank-b", "account": network.settlement("bank-b").hex(), "bic": "BANKFRPP"}
-        with network.blocking_wallet("bank-a") as bank:
-            bank.books.payees.add([payee])
+        asyncio.run(add_payee())
         run_books("backup", "--to", tmp_path / "backups")
         network.stop_books()
         for file in config.parent.glob("*.sqlite*"):
