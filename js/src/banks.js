@@ -9,15 +9,15 @@ const ADMIT = 1n;
 const banksByNetwork = new WeakMap();
 
 /**
- * Returns the banks as { id, name, keys, threshold, isFounder }, with the keys that they joined
+ * Returns the banks as { id, name, keys, threshold }, with the keys that they joined
  * with. A receipt that fails verification is ignored, so its bank can be verified only online.
  */
 export function listKnownBanks(network) {
   if (!banksByNetwork.has(network)) {
-    const founders = network.genesis.participants.map((bank) => ({ ...bank, isFounder: true }));
+    const founders = network.genesis.participants;
     const admitted = network.trust.admissions
       .filter((receipt) => isSettledAdmission(receipt, network))
-      .map(({ transaction: { bank, name, keys, threshold } }) => ({ id: bank, name, keys, threshold, isFounder: false }));
+      .map(({ transaction: { bank, name, keys, threshold } }) => ({ id: bank, name, keys, threshold }));
     banksByNetwork.set(network, [...founders, ...admitted]);
   }
   return banksByNetwork.get(network);

@@ -31,7 +31,7 @@ from tallystick.wallet.history.hit_batches import HitBatches
 from tallystick.wallet.history.incoming import Incoming, stream_incoming, stream_path
 from tallystick.wallet.history.limit_replay import LimitReplay, request_replay
 from tallystick.wallet.history.payees import Payees
-from tallystick.wallet.history.pending_events import PendingEvent
+from tallystick.wallet.history.pending_events import PendingEvent, stream_verified_events
 from tallystick.wallet.history.responses import (
     ClearanceResponse,
     RequestPayments,
@@ -324,6 +324,31 @@ class BooksClient:
         """Stream the events of an account's authorizations and deals. See
         `Wallet.pending_events`.
         """
+        start_cursor = after or await self._fetch_latest_cursor()
+        # The books service would report an account that it has not indexed yet as foreign.
+        await self._queries.wait_for_height(account, 0)
+        stream = await self._create_event_stream(account)
+        events = stream_verified_events(stream, self._checker, account, start_cursor)
+        async with aclosing(events):
+            async for event in events:
+                yield event
+
+    async def _fetch_latest_cursor(self) -> str:
+        """Return the cursor for a stream that starts now."""
+        return await self._fetch_ledger_cursor() or await self._queries.fetch_latest_position()
+
+    async def _fetch_ledger_cursor(self) -> str | None:
+        """Return the ledger's current block height, formatted as a stream cursor. Return None if
+        the nodes do not report it in time.
+
+        Starting a stream there prevents the books service from presenting an old payment as new.
+        """
+        height = await self._nodes.height(HEIGHT_S)
+        return str(height) if height else None
+
+    async def events(self, account: AccountId, after: str | None) -> AsyncGenerator[Entry]:
+        """Stream all of an account's entries, unverified: incoming and outgoing, settled or not."""
+        event_stream = await self._create_event_stream(account)
         async with aclosing(event_stream.stream_lines(stream_path(account), after)) as lines:
             async for line in lines:
                 yield self.orders.label_entry(line_to_entry(line))

@@ -70,7 +70,7 @@ def build_level_2_ledger() -> FakeLedger:
     fake_ledger = FakeLedger(level=1)
     alice, bob = fake_ledger.open(ALDER), fake_ledger.open(BIRCH)
     fake_ledger.seal(fake_ledger.make_issue(alice, 30_000_00))
-    fake_ledger.raise_level()
+    fake_ledger.upgrade_to(2)
     fake_ledger.seal(
         fake_ledger.make_transfer(alice, bob, 10_00),
         fake_ledger.make_transfer(alice, bob, CAP_MINOR + 1),

@@ -62,6 +62,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import OpenAccount
 from tallystick.network.wire.transactions.codec import body_id, decode, kind_number
 from tallystick.network.wire.vote_signing import Phase, build_batch_ack_message, vote_message
+from tallystick.wallet.core.required_level import REQUIRED_LEVEL
 from tallystick.wallet.transport.network_file import EndpointEntry
 from tests.unit.wallet.networks import NOW_MS, SmallNetwork
 
@@ -453,6 +454,9 @@ class FakeNode:
                 "peers_up": [1, 2, 3],
                 "halted": None,
                 "ready": True,
+                "release": "0.6.0",
+                "level": REQUIRED_LEVEL,
+                "level_newest": REQUIRED_LEVEL,
             }
             | self.says
         )
