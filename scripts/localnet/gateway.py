@@ -149,9 +149,13 @@ class LocalGateway:
             terms = root.wallet.terms
         self._write_settings(account, min(VALID_FOR_S, terms.max_validity_ms // 1_000))
         with self.open_wallet() as wallet:
-            limits = wallet.plan_signing_limits(dict.fromkeys(terms.exponents, SIGNING_LIMITS))
-            send_jointly(wallet, limits, signers)
             send_jointly(wallet, wallet.plan_limit_signers([signers[0].key]), signers)
+        self.set_signing_limits(dict.fromkeys(terms.exponents, SIGNING_LIMITS))
+
+    def set_signing_limits(self, limits: Mapping[str, tuple[str, str]]) -> None:
+        """Let the gateway pay alone up to these amounts of each asset, per payment and per day."""
+        with self.open_wallet() as wallet:
+            send_jointly(wallet, wallet.plan_signing_limits(limits), self.signers)
 
     def _write_settings(self, account: AccountId, valid_for_s: int) -> None:
         books = tomllib.loads((self._template / "books.toml").read_text())

@@ -70,7 +70,12 @@ class Bank:
 
     async def wait_for_status(self, kind, uetr):
         """Return the one status that the hub gets, however often."""
-        (status,) = set(await wait_until_async(lambda: self.list_statuses(kind, uetr)))
+        (status,) = set(
+            await wait_until_async(
+                lambda: self.list_statuses(kind, uetr),
+                lambda: f"no final status among {self.heard[kind, uetr]}",
+            )
+        )
         return status
 
     async def pay(self, payee, text, answer="ACCP"):

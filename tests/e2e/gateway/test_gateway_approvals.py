@@ -16,7 +16,6 @@ import pytest
 from sqlalchemy import select
 
 from localnet.network import LocalNetwork
-from localnet.settlement_account import send_jointly
 from localnet.waiting import TIMEOUT_S
 from tallystick import LocalSigner
 from tallystick.common.clock import unix_ms
@@ -74,9 +73,7 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GatewayNetwork]:
     with run_gateway_network(tmp_path_factory.mktemp("gateway-approvals") / "network") as network:
         gateway = network.gateways["bank-a"]
         network.fund(gateway.account, "1000.00", "EUR")
-        with gateway.open_wallet() as wallet:
-            limits = wallet.plan_signing_limits({"EUR": ("2", "3"), "USD": ("9", "99")})
-            send_jointly(wallet, limits, gateway.signers)
+        gateway.set_signing_limits({"EUR": ("2", "3"), "USD": ("9", "99")})
         yield network
 
 

@@ -17,7 +17,7 @@ from tallystick.network.wire.digest import Tag
 from tallystick.node.api import ledger_reads
 from tallystick.node.api.schemas import IdsResponse
 from tallystick.server.http.credential_store import CredentialStore
-from tallystick.services.compliance.screening.lists import read_current_digest
+from tallystick.services.compliance.screening.lists import compute_lists_digest, list_versions
 from tallystick.services.compliance.screening.requests import (
     attempt_request_key,
     has_unscreened_requests,
@@ -265,9 +265,9 @@ async def test_rejected_payment_is_screened_before_its_rejection_is_reported(pay
     async with serve_payer(payer, tmp_path, works=False) as (hub, _), follow_ledger(hub):
         assert await hub.answers(build_message(uetr).replace("BANKFRPP", "NONEFRPP")) == ["PDNG"]
         assert "Boulangerie Petit" in await read_requested_names(hub, attempt_request_key, uetr)
-        digest = await hub.database.read(read_current_digest, payer.network.bank_ids[payer.bank])
+        lists = await hub.database.read(list_versions, payer.network.bank_ids[payer.bank])
         key = attempt_request_key(payer.account, derive_payment_id("pacs.008", uetr))
-        await hub.database.write(mark_screened, [key], digest)
+        await hub.database.write(mark_screened, [key], compute_lists_digest(lists))
         assert await hub.process_messages() == ["RJCT RC04"]
 
 

@@ -14,6 +14,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from localnet.network import LocalNetwork
+from localnet.settlement_account import SIGNING_LIMITS
 from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.common.errors import OperationalError
 from tallystick.hub import HubClient
@@ -595,10 +596,9 @@ async def test_gateway_can_pay_in_asset_added_after_genesis(net, gateway_dir, ue
             {"asset": [asset], "limit": [{"asset": "NOK", **LIMITS}]}
         )
         assert await governor.issue(net.settlement("bank-a"), "5.00", "NOK")
-        await net.index(net.gateways["bank-b"].folder)
-        assert await gateway.answers(build_message(uetr).replace("EUR", "NOK")) == ["ACSC"], (
-            gateway.responses[0][-700:]
-        )
+        limits = dict.fromkeys(("EUR", "NOK"), SIGNING_LIMITS)
+        await asyncio.to_thread(net.gateways["bank-a"].set_signing_limits, limits)
+        assert await gateway.answers(build_message(uetr).replace("EUR", "NOK")) == ["ACSC"]
 
 
 async def test_gateway_reports_replaced_key_and_pays_with_new_key(net, tmp_path, uetr, monkeypatch):

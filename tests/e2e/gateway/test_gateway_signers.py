@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from localnet.settlement_account import send_jointly
 from servers.softhsm import SoftHsm
 from tallystick.services.iso import worker
 from tallystick.services.iso.config import load_config
@@ -60,12 +59,7 @@ async def test_unreachable_signature_threshold_is_reported_at_startup(
     net: GatewayNetwork, tmp_path: Path
 ) -> None:
     gateway_dir = net.copy_gateway(tmp_path / "gateway", "bank-c")
-
-    def remove_signing_limits() -> None:
-        with net.gateways["bank-c"].open_wallet() as wallet:
-            send_jointly(wallet, wallet.plan_signing_limits({}), net.gateways["bank-c"].signers)
-
-    await asyncio.to_thread(remove_signing_limits)
+    await asyncio.to_thread(net.gateways["bank-c"].set_signing_limits, {})
     async with run_gateway(gateway_dir) as gateway:
         with capture_logs() as logs:
             await gateway.gateway.monitor.check()

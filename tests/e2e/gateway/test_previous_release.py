@@ -160,7 +160,7 @@ def test_gateway_without_safe_refunds_starts_only_after_the_upgrade_and_keeps_it
     assert "safe_refunds = true" in start().stderr
     migrate("--hub-certified", exit_codes=[1])
     old.config.write_text(confirmed)
-    assert "--hub-certified" in start().stderr
+    assert "the upgrade is not confirmed" in start().stderr
     plan = migrate("--json", exit_codes=[UNCONFIRMED])
     assert json.loads(plan.stdout)["upgrade"]["rejections"] == [rejection]
     assert read_data(old) == data
