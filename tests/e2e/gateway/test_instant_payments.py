@@ -58,8 +58,8 @@ async def test_payment_that_is_processed_twice_has_one_provable_outcome(net, ban
     before = await fetch_payee_balance(net)
     async with a.run(), b.run():
         accepted, refused = a.build(b, **{DAY: "2099-01-01"}), a.build(b, lead_ms=0)
-        paying, uetr = asyncio.create_task(a.pay(b, accepted, answer="")), find_uetr(accepted)
         assert await a.pay(b, refused) == ("RJCT FF01", None)
+        paying, uetr = asyncio.create_task(a.pay(b, accepted, answer="")), find_uetr(accepted)
         await wait_until_async(lambda: b.heard["offers", uetr])
         database = a.gateway.offers.offers.database
         rows = await database.read(find_messages, [derive_payment_id("pacs.008", uetr)])
