@@ -182,8 +182,6 @@ class Policy(Struct):
         """Whether the bank has a log, valid or not. Without one, nothing can be released."""
         return self.settings.four_eyes or bool(self.error)
 
-    is_enforced = is_started
-
     @property
     def epoch(self) -> str:
         return self.epochs[-1].hash
