@@ -12,17 +12,23 @@ import pytest
 from typer.testing import CliRunner
 
 from localnet.waiting import wait_until, wait_until_async
-from tallystick import RestrictionFlag
+from tallystick import BlockingWallet, RestrictionFlag
 from tallystick.__main__ import app
 from tallystick.common.clock import unix_ms
+from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.contracts.protocol_levels import NEWEST
+from tallystick.network.proofs.governance_records import ScoreRule
+from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Change, NewLimit
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.outcomes import Expired, Interim
 from tallystick.testing import RunningNetwork
+from tallystick.wallet.core.tx_builder import Terms, build_envelope
 from tallystick.wallet.errors import Denied, NotSent
 from tallystick.wallet.history.limit_replay import call_books
+from tests.books.held_payment_scenario import MANUAL_REVIEW_RULE
 from tests.e2e.commands import add_staff_profile
 from tests.e2e.wallets import connect_new_customer, rejection_reason
 from tests.networks import read_status, run_network, sending_at_any_level
@@ -115,13 +121,26 @@ def check_blocked_amount_cannot_be_spent(names: dict[str, str]) -> None:
         assert expected in run_cli(*Template(command).substitute(names).split()), command
 
 
+def store_level_3_score_rule(net: RunningNetwork, governor: BlockingWallet) -> None:
+    """Set rule R28, which covers only payments that allow a hold, in the form of level 3."""
+    limits = (
+        NewLimit(R28, "USD", 1, ScoreRule(7_500, none_waits=True).limit, 0, ZERO),
+        NewLimit(MANUAL_REVIEW_RULE, "USD", 1, 50_000_00, 0, ZERO),
+    )
+    envelope = build_envelope(
+        Terms.of(net.file.genesis), net.account("central-bank"), bytes(range(32)), unix_ms(), 60_000
+    )
+    change = Change(*envelope, limits=limits, tiers=(), assets=(), roles=())
+    with sending_at_any_level():
+        assert governor.send(governor.sign(change))
+
+
 @pytest.mark.parametrize("level", [3])
 def test_score_rule_can_be_extended_to_all_payments(net: RunningNetwork) -> None:
     score_rule = {"fraud_score": "75 %", "no_score": "wait", "review_limit": "50000.00"}
     shop = net.account("bank-b")
     with net.blocking_wallet("central-bank") as governor, connect_new_customer(net) as payer:
-        with sending_at_any_level():
-            assert governor.apply_change({"limit": [{"asset": "USD", "tier": 1} | score_rule]})
+        store_level_3_score_rule(net, governor)
         output = run_cli("network", "level", "raise", "--latest", "--as", "central-bank")
         assert payer.pay(shop, "90.00", "USD"), "the older rule keeps its reach"
         gap_file = run_cli("controls", "gaps", "--as", "central-bank").partition("\n")[2]

@@ -393,6 +393,7 @@ def test_rejection_after_a_restore_waits_for_the_lists(tmp_path):
         reports = [refuse_payment(gateway, name)]
         gateway.screen()
         gateway.run(gateway.database.write(reopen_decisions, gateway.vault, gateway.ledger.now_ms))
+        pass_deadline(gateway)  # a refund also waits until the books have passed the restore
         reports += [refuse_payment(gateway, resent) for resent in (name, "Marta Quill")]
         assert report_rejections() == ["PDNG", "PDNG", "PDNG"]
         gateway.bank.import_name(name)
