@@ -28,12 +28,14 @@ from tallystick.services.books.payments.approvals import batches
 from tallystick.services.books.payments.approvals.actions import ApprovalActions
 from tallystick.services.books.payments.approvals.routes import serialize_approval
 from tallystick.services.books.people.personal_records import KINDS
+from tallystick.services.compliance.screening.hits import BlockedPayment, ListMatch, ScreenedParty
 from tallystick.services.database.queries.approvals import ApprovalView, list_approvals
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.store.approvals import build_signed_transaction
-from tallystick.services.database.tables.screening import BLOCKED, HITS
+from tallystick.services.database.tables.screening import HITS
 from tallystick.services.database.tables.user_data import APPROVAL_EVENTS, APPROVALS
 from tallystick.services.database.visibility import Viewer
+from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.iso.payment import payment_processor
 from tallystick.services.iso.payment.approval_requests import status_for_approval
 from tallystick.services.iso.payment.payment_signer import PaymentSigner
@@ -45,6 +47,7 @@ from tallystick.services.personal_data.record_kinds import DataSubject
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.history.approval_messages import summarize_message
 from tests.books.postgres import server
+from tests.books.reviewers import clear_signed
 from tests.e2e.gateway.gateway_crashes import (
     CrashingGatewayRun,
     Killed,
@@ -245,7 +248,9 @@ async def test_ending_is_reported_only_after_its_marker(
 
 
 def check_single_outcome(statuses: list[str], paid_minor: int) -> str:
-    (final_status,) = {status for status in statuses if status[:4] in ("ACSC", "RJCT")}
+    final_statuses = {status for status in statuses if status[:4] in ("ACSC", "RJCT")}
+    assert len(final_statuses) == 1, statuses
+    (final_status,) = final_statuses
     assert paid_minor == (300 if final_status == "ACSC" else 0), statuses
     assert not (final_status == "ACSC" and "CNCL" in statuses), statuses
     return final_status
@@ -445,22 +450,16 @@ async def test_recall_leaves_a_payment_that_a_hit_has_stopped(net, gateway_dir):
         await send_unfunded(hub, uetr, "7")
         id_ = derive_payment_id("pacs.008", uetr)
         digest = (await bank.fetch_outcome(bank.account, id_)).reference.digest
-        hit = {
-            "id": b"hit",
-            "bank": 0,
-            "person": b"",
-            "state": "open",
-            "found_ms": 0,
-            "sealed": b"",
-        }
-        payment = {"hit": b"hit", "digest": digest, "payer": bank.account, "payment": id_}
-        payment |= {"asset": "USD", "amount_minor": 7, "attested_ms": 0}
-        await hub.database.write(lambda connection: connection.execute(HITS.insert(), hit))
-        await hub.database.write(lambda connection: connection.execute(BLOCKED.insert(), payment))
+        parts = hub.gateway.worker._parts
+        bank_id = LocalNetwork(net.folder).bank_ids["bank-a"]
+        stopped = BlockedPayment(digest, bank.account, id_, "USD", 7_00, unix_ms())
+        match = ListMatch("list", "1", b"1", "Isenkrau", 100, (), ())
+        finding = Finding(bank_id, ScreenedParty("Isenkrau", "creditor"), (match,), None, stopped)
+        await hub.database.write(record_findings, parts.vault, [finding], unix_ms())
         assert await hub.answers(build_message(uetr, RECALL)) == ["PDCR"]
         assert "The outcome of the payment is not known yet." in hub.responses[0]
-        clear = HITS.update().values(state="cleared")
-        await hub.database.write(lambda connection: connection.execute(clear))
+        hit = await hub.database.read(lambda connection: connection.scalar(select(HITS.c.id)))
+        await hub.database.write(clear_signed, parts.vault, bank_id, hit.hex(), unix_ms())
         assert await hub.process_messages() == ["CNCL", "RJCT DS02"]
 
 

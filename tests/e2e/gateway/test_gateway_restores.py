@@ -200,7 +200,7 @@ async def collect_statuses(hub: GatewayDriver, uetr: str) -> set[str]:
 @pytest.mark.parametrize(
     ("stored", "is_foreign", "is_paid", "status", "recall"),
     [
-        (Verdict("ACSC"), False, False, "PDNG", "PDCR"),
+        (Verdict("ACSC"), False, False, "PDNG", "RJCR NARR"),
         (Verdict("ACSC"), True, True, "ACSC", "PDCR"),
         (Verdict("RJCT", "AM04"), False, True, "ACSC", "PDCR"),
         (Verdict("RJCT", "AM04"), False, False, "RJCT", "CNCL"),
