@@ -191,7 +191,8 @@ class LocalGateway:
         """Create the store with the ledger's first `height` blocks. The payee directory has the
         settlement accounts of `peers`, and the other banks' root accounts.
         """
-        accounts = {name: bytes.fromhex(id_) for name, id_ in self.network.root_accounts.items()}
+        roots = self.network.root_accounts
+        accounts = {name: AccountId(bytes.fromhex(id_)) for name, id_ in roots.items()}
         accounts |= {peer.bank: peer.account for peer in peers}
         banks = [
             build_payee(name, accounts[name], bic=bic)

@@ -387,6 +387,9 @@ async def test_final_status_survives_any_crash_or_restore(net, gateway_dir, monk
             was_told_failure = {"declined", "expired"} & set(await treasurer.read_events())
         restore_store(run.backups[backup_index])
         async with run_gateway(gateway_dir) as hub, net.gateway_wallet("bank-a") as bank:
+            # After a restore, a rejection waits until the books have a later block.
+            await asyncio.to_thread(net.fund, net.account("bank-c"), "0.01")
+            await net.index(gateway_dir)
             treasurer = Treasurer(net, hub)
             statuses += await hub.process_messages()
             for view in await treasurer.list():
