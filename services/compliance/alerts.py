@@ -60,6 +60,8 @@ class AlertDetails(msgspec.Struct, frozen=True, omit_defaults=True):
     """The id under which sanctions screening clears or confirms the hit."""
     customer_name: str = ""
     """The name of a customer of the payment hub. If it is set, all details are encrypted."""
+    author: str = ""
+    """The pseudonym of the user who ordered a freeze, for the case's history."""
 
     @property
     def unpaid_id(self) -> bytes | None:

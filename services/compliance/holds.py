@@ -6,7 +6,7 @@ notice a payer who splits the held amount into payments below the limit.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cache, partial
 from itertools import islice
@@ -74,6 +74,7 @@ from tallystick.services.database.view_models import (
 )
 from tallystick.services.database.visibility import PaymentDetail, Viewer
 from tallystick.services.personal_data.holdings import END_MS
+from tallystick.services.sql.batches import batched
 
 CASES_MAX: Final = 200
 """Maximum number of held payments per page."""
@@ -132,6 +133,16 @@ def require_held_payment(snapshot: ReadSnapshot, viewer: Viewer, digest: bytes) 
     for case in _read_hold_page(snapshot, viewer, condition, 1, None, with_activity=True).cases:
         return case
     raise Refused(RejectReason.NOT_FOUND, "No held payment with this digest was found.")
+
+
+def load_holds(snapshot: ReadSnapshot, viewer: Viewer, digests: Iterable[bytes]) -> Iterator[Case]:
+    """Yield the visible payments with these digests that are or were held for review."""
+    query = select(snapshot.tables.waits).where(
+        review_case_condition(snapshot), _visible_holds_condition(snapshot, viewer)
+    )
+    for batch in batched(digests):
+        rows = snapshot.connection.execute(query.where(snapshot.tables.waits.c.digest.in_(batch)))
+        yield from _build_review_cases(snapshot, viewer, rows.all(), with_activity=False)
 
 
 def _read_hold_page(

@@ -5,7 +5,7 @@ the supervisor see its restrictions and links. For any other viewer every result
 or not one exists.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final
@@ -123,7 +123,7 @@ def list_linked_accounts(
 
 
 def list_active_restrictions(
-    snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery
+    snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery, *conditions: ColumnElement[bool]
 ) -> Page[IndexedRestriction]:
     """Return one page of the restrictions in force, most recently changed first.
 
@@ -132,7 +132,10 @@ def list_active_restrictions(
     """
     table = snapshot.tables.controls.restrictions
     return _fetch_restriction_page(
-        snapshot, viewer, query, [in_force_condition(snapshot, table), table.c.flags != 0]
+        snapshot,
+        viewer,
+        query,
+        [in_force_condition(snapshot, table), table.c.flags != 0, *conditions],
     )
 
 
@@ -160,10 +163,39 @@ def find_active_restrictions(
 
 
 def list_restriction_history(
-    snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery
+    snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery, *conditions: ColumnElement[bool]
 ) -> Page[IndexedRestriction]:
     """Return one page of the changes to restrictions, newest first."""
-    return _fetch_restriction_page(snapshot, viewer, query, [])
+    return _fetch_restriction_page(snapshot, viewer, query, [*conditions])
+
+
+def sum_active_restrictions(
+    snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery, *conditions: ColumnElement[bool]
+) -> tuple[int, dict[Asset, int]]:
+    """Return the number of matching restrictions in force, and the amounts that they block."""
+    table = snapshot.tables.controls.restrictions
+    statement = select(table.c.asset, func.count(), func.sum(table.c.amount_minor))
+    statement = statement.where(
+        in_force_condition(snapshot, table), table.c.flags != 0, *conditions
+    )
+    statement = statement.where(*_build_query_conditions(snapshot, viewer, query))
+    rows = snapshot.connection.execute(
+        statement.group_by(table.c.asset).order_by(table.c.asset)
+    ).all()
+    assets = load_assets_by_code(snapshot, (code for code, _, _ in rows))
+    amounts = {assets[code]: int(total) for code, _, total in rows if total and code in assets}
+    return sum(count for _, count, _ in rows), amounts
+
+
+def match_restrictions(
+    snapshot: ReadSnapshot, accounts: Collection[bytes], references: Collection[bytes]
+) -> ColumnElement[bool]:
+    """Select the restrictions on these accounts or their customers, or with these references."""
+    rows, links = snapshot.tables.controls.restrictions.c, snapshot.tables.controls.customers.c
+    customers = select(links.customer).where(links.account.in_(accounts))
+    return or_(
+        rows.subject.in_(accounts), rows.subject.in_(customers), rows.reference.in_(references)
+    )
 
 
 def count_restrictions_by_bank(snapshot: ReadSnapshot, viewer: Viewer) -> dict[int, int]:
@@ -184,7 +216,16 @@ def _fetch_restriction_page(
     conditions: list[ColumnElement[bool]],
 ) -> Page[IndexedRestriction]:
     table = snapshot.tables.controls.restrictions
-    conditions.append(visible_banks_condition(viewer, ControlDetail.RESTRICTIONS, table))
+    conditions += _build_query_conditions(snapshot, viewer, query)
+    rows, next_cursor = fetch_versions_page(snapshot, table, conditions, query)
+    return Page(_build_restrictions(snapshot, viewer, rows), snapshot.as_of, next_cursor)
+
+
+def _build_query_conditions(
+    snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery
+) -> list[ColumnElement[bool]]:
+    table = snapshot.tables.controls.restrictions
+    conditions = [visible_banks_condition(viewer, ControlDetail.RESTRICTIONS, table)]
     if query.bank is not None:
         conditions.append(table.c.bank == query.bank)
     if query.account is not None:
@@ -195,8 +236,7 @@ def _fetch_restriction_page(
                 and_(table.c.subject == customer.pseudonym, table.c.bank == customer.bank)
             )
         conditions.append(or_(*subjects))
-    rows, next_cursor = fetch_versions_page(snapshot, table, conditions, query)
-    return Page(_build_restrictions(snapshot, viewer, rows), snapshot.as_of, next_cursor)
+    return conditions
 
 
 def _build_restrictions(

@@ -127,8 +127,10 @@ def test_officers_clear_one_sanctions_hit_and_seize_the_money_of_another(product
     olga.open_case(hit.case)
     olga.press("Assign to me")
     olga.decide_hit("Confirm and block")
+    olga.press("Confirm the hit")
     olga.open("Continue its seizure")
     olga.sees("Blocked funds", "seizure-form")
+    olga.tab.get_by_label("Reason for the seizure").fill("Regulation 269/2014.")
     olga.press("Prepare the seizure")
     olga.press("Endorse the seizure")
     olga.sees(re.compile("520.00 EUR.*Settlement account.*Blocked funds.*Olga Berg", re.DOTALL))
@@ -194,6 +196,7 @@ def test_reviewer_releases_a_held_payment_from_the_first_page(production, sit_do
     omar.sees("Release or deny")
     omar.open("1,200.00 EUR to")
     omar.sees("is held for review", "held-payment")
+    omar.tab.get_by_label("Reason").fill("The customer confirmed it by telephone.")
     omar.press("Release")
     names = f"{order.debtor.name}.*{order.creditor.name}.*Omar Lindt"
     omar.sees(re.compile(names, re.DOTALL), "release-confirmation")

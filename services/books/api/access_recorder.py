@@ -7,6 +7,7 @@ import structlog
 from aiohttp import web
 
 from tallystick.common.errors import OperationalError
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.store.access_log import (
     Access,
@@ -19,11 +20,14 @@ from tallystick.services.database.visibility import Viewer, get_user_name
 from tallystick.services.personal_data.authors import pseudonymize_subject
 
 REPEAT_MS: Final = 5 * 60_000
-"""A user's repeated view of one address is logged once in this time, because pages poll."""
+"""A user's repeated view or refusal is logged once in this time, because pages poll."""
 RECENT_VIEWS_MAX: Final = 10_000
 """Maximum number of remembered views. Forgetting one only causes an additional entry."""
 WRITE_TIMEOUT_S: Final = 2.0
 """How long a request that may proceed without its entry waits for the database."""
+
+ACCESS_REFUSALS: Final = (RejectReason.FORBIDDEN, RejectReason.FOREIGN_ACCOUNT)
+"""The reasons for which any page or route is logged as refused."""
 
 _log = structlog.get_logger("tallystick.books")
 
@@ -50,13 +54,23 @@ class AccessRecorder:
 
         The query string distinguishes views but is not stored, because it may contain a name.
         """
-        key = _get_institution(viewer), viewer.name, hash((path, query))
+        await self._record_unless_recent(viewer, AccessAction.VIEW, path, query, now_ms)
+
+    async def _record_unless_recent(
+        self, viewer: Viewer, action: AccessAction, path: str, query: str, now_ms: int
+    ) -> None:
+        key = _get_institution(viewer), viewer.name, hash((action, path, query))
         if key in self._recent_views and 0 <= now_ms - self._recent_views[key] < REPEAT_MS:
             return
-        await self.record(viewer, AccessAction.VIEW, path, now_ms)
+        await self.record(viewer, action, path, now_ms)
         if len(self._recent_views) >= RECENT_VIEWS_MAX:
             self._recent_views.clear()
         self._recent_views[key] = now_ms
+
+    async def record_refusal(self, viewer: Viewer, subject: str, now_ms: int) -> None:
+        """Record a refused attempt of a bank's or the supervisor's user, as `try_record` does."""
+        if viewer.everything or viewer.bank is not None:
+            await self.try_record(viewer, AccessAction.REFUSED, subject, now_ms)
 
     async def try_record(
         self, viewer: Viewer, action: AccessAction, subject: str, now_ms: int, query: str = ""
@@ -68,8 +82,8 @@ class AccessRecorder:
         """
         try:
             async with asyncio.timeout(WRITE_TIMEOUT_S):
-                if action is AccessAction.VIEW:
-                    await self.record_view(viewer, subject, query, now_ms)
+                if action in (AccessAction.VIEW, AccessAction.REFUSED):
+                    await self._record_unless_recent(viewer, action, subject, query, now_ms)
                 else:
                     await self.record(viewer, action, subject, now_ms)
         except (OperationalError, TimeoutError) as error:

@@ -11,12 +11,14 @@ from aiohttp import web
 from msgspec import Struct
 from pydantic import BaseModel
 
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.route import Route, RouteTable
-from tallystick.services.books.api.access_recorder import RECORDER
+from tallystick.services.books.api.access_recorder import ACCESS_REFUSALS, RECORDER
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer
 from tallystick.services.books.api.etag_responses import etag_response
 from tallystick.services.books.api.query_parameters import read_query_params
+from tallystick.services.books.api.route_terms import OFFICERS
 from tallystick.services.books.api.serializers import encode_compact_json
 from tallystick.services.books.api.shard_routing import ShardScope, require_route_on_shard
 from tallystick.services.books.api.struct_models import derive_model
@@ -73,7 +75,13 @@ class BooksRouteTable(RouteTable):
                 )
             if checks_query:
                 request[QUERY] = read_query_params(request, route.query)
-            return await route.handler(request)
+            try:
+                return await route.handler(request)
+            except Refused as refusal:
+                if route.scopes == OFFICERS and refusal.reason in ACCESS_REFUSALS:
+                    viewer, now_ms = get_viewer(request), request.app[BOOKS].now_ms()
+                    await request.app[RECORDER].record_refusal(viewer, request.path, now_ms)
+                raise
 
         refusals = (*route.refusals, RejectReason.WRONG_SHARD) if checks_shard else route.refusals
         return replace(route, handler=handle, refusals=refusals)

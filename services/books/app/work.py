@@ -11,6 +11,9 @@ from sqlalchemy import exists, func, or_, select
 
 from tallystick.services.books.payments.approval_pages import describe_approvals
 from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.compliance.cases.hit_batches import BatchDetails, describe_waiting_batches
+from tallystick.services.compliance.cases.hit_queries import list_waiting_batches
+from tallystick.services.compliance.cases.officers import HAS_KNOWN_OWNER, is_reviewer
 from tallystick.services.compliance.cases.pending_payments import find_pending_hits
 from tallystick.services.compliance.cases.queries import build_case_summaries, find_pseudonyms
 from tallystick.services.compliance.cases.seizures import find_cases_to_sign
@@ -54,6 +57,13 @@ class Work(NamedTuple):
     """The changes of screening that the user has not signed. `total` includes them."""
     lifts: Sequence[tuple[bytes, str, int]] = ()
     """Likewise, the account, name and expiry of each lift that needs a second reviewer."""
+    batches: Sequence[BatchDetails] = ()
+    """The first batches of hits that another reviewer has signed."""
+
+    @property
+    def unlisted(self) -> int:
+        """The number of items that the home page leaves out."""
+        return self.total - sum(map(len, (self.rows, self.changes, self.lifts, self.batches)))
 
 
 def load_work(snapshot: ReadSnapshot, page_request: PageRequest) -> dict[str, Work]:
@@ -76,7 +86,7 @@ def load_work(snapshot: ReadSnapshot, page_request: PageRequest) -> dict[str, Wo
     ):
         work["/compliance"] = finder.add_lifts(finder.find_holds(bank), bank)
     if viewer.can_see_compliance(ComplianceDetail.CASES, compliance=identity.compliance):
-        work["/cases"] = finder.add_screening_changes(finder.find_cases())
+        work["/cases"] = finder.add_batches(finder.add_screening_changes(finder.find_cases()))
     return {path: own for path, own in work.items() if own.total}
 
 
@@ -132,7 +142,9 @@ class _WorkFinder:
         is_open = cases.closed_ms.is_(None)
         numbers.update(self._iter_unfinished_decisions(officer.bank))
         is_second = cases.number.in_(numbers)
-        is_own = is_open & or_(cases.owner.is_(None), cases.owner.in_(self._pseudonyms))
+        is_own = is_open & or_(
+            cases.owner.in_(self._pseudonyms), cases.owner.is_(None), ~HAS_KNOWN_OWNER
+        )
         query = select(CASES).where(
             cases.bank == officer.bank, is_own | is_second if numbers else is_own
         )
@@ -181,6 +193,16 @@ class _WorkFinder:
     def add_screening_changes(self, work: Work) -> Work:
         officer = self._request.require_officer()
         proposals = list_proposals(self._snapshot.connection, officer.bank)
-        name = officer.name.rpartition("/")[2]
-        changes = [item.statement for item in proposals if name not in item.signed_by]
+        changes = [
+            item.statement
+            for item in proposals
+            if not any(is_reviewer(officer.name, name) for name in item.signed_by)
+        ]
         return work._replace(total=work.total + len(changes), changes=changes)
+
+    def add_batches(self, work: Work) -> Work:
+        snapshot, officer = self._snapshot, self._request.require_officer()
+        waiting = list_waiting_batches(snapshot.connection, officer.bank)
+        unsigned = [batch for batch in waiting if not is_reviewer(officer.name, batch.signed_by)]
+        batches = describe_waiting_batches(snapshot, officer, unsigned[: self._limit])
+        return work._replace(total=work.total + len(unsigned), batches=batches)

@@ -18,6 +18,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Attest, ManageQueue, Resolve, Restrict, Seize
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
+from tallystick.services.books.payments.decision_reasons import save_reason
 from tallystick.services.books.payments.form import SUBMITTER
 from tallystick.services.books.payments.signed_actions import (
     EXPIRED_MESSAGE,
@@ -32,6 +33,7 @@ from tallystick.services.books.web.browser_signatures import (
 )
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.compliance.cases.store import EventKind
 from tallystick.services.database.queries.bank_accounts import derive_root_account
 from tallystick.services.database.queries.payee_names import find_own_accounts
 from tallystick.wallet.core.outcomes import Expired, Rejected, Settled
@@ -101,13 +103,15 @@ def render_sign_page(
     title: str,
     facts: Sequence[Fact],
     back_url: str,
+    reason: str = "",
 ) -> web.Response:
     """Render the page on which the user checks and signs `draft`, then returns to `back_url`."""
     is_queue_action = isinstance(draft, ManageQueue | Resolve)
     return page_request.render_page(
         "control_sign.html",
         heading=title,
-        facts=facts,
+        facts=[*facts, ("Reason", reason)] if reason else facts,
+        reason=reason,
         back=back_url,
         fault="",
         draft=draft,
@@ -131,6 +135,10 @@ async def submit_signed_control(page_request: PageRequest) -> web.StreamResponse
     _, signed_control = decode_signed_transaction(page_request, form, type(draft))
     subject = f"submitted {type(draft).__name__} {draft.id.hex()} from {back_url}"
     await page_request.record_decision(subject)
+    warning = ""
+    if isinstance(draft, Restrict):
+        kind = EventKind.RESTRICTION if draft.add else EventKind.LIFT
+        warning = await save_reason(page_request, form, kind, draft.id, draft.holder)
     try:
         outcome = await page_request.request.app[SUBMITTER].send(
             signed_control, page_request.identity.token
@@ -145,7 +153,7 @@ async def submit_signed_control(page_request: PageRequest) -> web.StreamResponse
             "control_sign.html",
             status=202,
             heading="First of two approvals",
-            fault=_FIRST_APPROVAL_MESSAGE,
+            fault=f"{_FIRST_APPROVAL_MESSAGE} {warning}".strip(),
             is_waiting=True,
             back=back_url,
         )
@@ -156,6 +164,10 @@ async def submit_signed_control(page_request: PageRequest) -> web.StreamResponse
         return _render_failure_page(page_request, "Expired", EXPIRED_MESSAGE, back_url)
     if not isinstance(outcome, Settled):
         return _render_unconfirmed_page(page_request, f"{outcome}.", back_url)
+    if warning:
+        return page_request.render_page(
+            "control_sign.html", heading="Change applied", fault=warning, back=back_url
+        )
     location = f"{back_url}?{MIN_HEIGHT}={outcome.receipt.outcome.height}"
     return redirect(location)
 

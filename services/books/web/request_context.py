@@ -5,6 +5,7 @@ Pages are declared with `page_table`.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Concatenate, Final, ParamSpec, TypeAlias, TypeVar
 from urllib.parse import urlencode
@@ -20,7 +21,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import RETRY_AFTER_S
 from tallystick.server.http.middleware import MIDDLEWARE, get_path_pattern
 from tallystick.server.http.route import Handler
-from tallystick.services.books.api.access_recorder import AccessRecorder
+from tallystick.services.books.api.access_recorder import ACCESS_REFUSALS, AccessRecorder
 from tallystick.services.books.api.dependencies import run_query
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 from tallystick.services.books.api.shard_routing import ShardScope, require_page_on_shard
@@ -135,6 +136,12 @@ class PageRequest:
         """Return the user as a compliance officer. Raise `Refused` if they are not one."""
         return require_officer(self.viewer, compliance=self.identity.compliance)
 
+    def find_officer(self) -> Officer | None:
+        """Return the user as a compliance officer, or None if they are not one."""
+        with suppress(Refused):
+            return self.require_officer()
+        return None
+
     async def record_view(self, path: str, query: str = "") -> None:
         """Record a view in the access log. Raise `OperationalError` if that fails."""
         await self.pages.recorder.record_view(self.viewer, path, query, self.now_ms)
@@ -144,6 +151,11 @@ class PageRequest:
         await self.pages.recorder.try_record(
             self.viewer, AccessAction.DECISION, subject, self.now_ms
         )
+
+    async def record_refusal(self, action: str = "") -> None:
+        """Record that this request, or the decision `action` in it, was refused."""
+        subject = f"{self.request.path} {action}".strip()
+        await self.pages.recorder.record_refusal(self.viewer, subject, self.now_ms)
 
     @property
     def terms(self) -> Terms:
@@ -274,6 +286,8 @@ def require_sign_in(
             await _load_work(page_request)
             return await handler(page_request)
         except Refused as refusal:
+            if refusal.reason in ACCESS_REFUSALS:
+                await page_request.record_refusal()
             return render_error_page(request, refusal.reason, refusal.detail, identity)
         except ConnectionError:
             raise  # the client has disconnected

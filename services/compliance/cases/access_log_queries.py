@@ -5,13 +5,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from sqlalchemy import Connection, Row, func, select, tuple_
+from sqlalchemy import ColumnElement, Connection, Row, String, func, or_, select, tuple_
 
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.compliance.cases.queries import find_pseudonyms, select_events
+from tallystick.services.compliance.cases.scopes import Scope
 from tallystick.services.compliance.cases.store import decrypt_event_texts, event_digest
 from tallystick.services.database.queries.filters import check_page_size
 from tallystick.services.database.read_snapshot import Books
@@ -45,6 +46,8 @@ class AccessQuery:
     to_ms: int | None = None
     before: int | None = None
     limit: int = 50
+    scopes: Sequence[Scope] = ()
+    """Return only the entries about all of these cases and customers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,15 +113,7 @@ def list_access_entries(
     """Return one page of an institution's log."""
     check_page_size(filters.limit)
     log = ACCESS_LOG.c
-    query = select(ACCESS_LOG).where(log.institution == institution)
-    if filters.user:
-        query = query.where(log.author.in_([filters.user, *find_pseudonyms(vault, filters.user)]))
-    if filters.action is not None:
-        query = query.where(log.action == filters.action.value)
-    if filters.from_ms is not None:
-        query = query.where(log.time_ms >= filters.from_ms)
-    if filters.to_ms is not None:
-        query = query.where(log.time_ms < filters.to_ms)
+    query = select(ACCESS_LOG).where(*_build_conditions(vault, institution, filters))
     if filters.before is not None:
         query = query.where(log.number < filters.before)
     rows = connection.execute(query.order_by(log.number.desc()).limit(filters.limit + 1)).all()
@@ -137,6 +132,41 @@ def list_access_entries(
     )
     next_cursor = entries[-1].number if len(rows) > len(entries) else None
     return PageOfAccessLog(entries, next_cursor, _read_head(connection, institution))
+
+
+def count_access_entries(
+    connection: Connection, vault: Vault, institution: int, filters: AccessQuery
+) -> int:
+    """Return the number of matching entries on all pages."""
+    if len(conditions := _build_conditions(vault, institution, filters)) == 1:
+        return connection.scalar(select(HEADS.c.entries).filter_by(institution=institution)) or 0
+    return connection.scalar(select(func.count()).where(*conditions)) or 0
+
+
+def _build_conditions(
+    vault: Vault, institution: int, filters: AccessQuery
+) -> list[ColumnElement[bool]]:
+    log = ACCESS_LOG.c
+    conditions = [log.institution == institution, *map(_match_scope, filters.scopes)]
+    if filters.user:
+        conditions.append(log.author.in_([filters.user, *find_pseudonyms(vault, filters.user)]))
+    if filters.action is not None:
+        conditions.append(log.action == filters.action.value)
+    if filters.from_ms is not None:
+        conditions.append(log.time_ms >= filters.from_ms)
+    if filters.to_ms is not None:
+        conditions.append(log.time_ms < filters.to_ms)
+    return conditions
+
+
+def _match_scope(scope: Scope) -> ColumnElement[bool]:
+    """Select the entries whose subject names one of these cases, freezes or customers."""
+    subject = ACCESS_LOG.c.subject
+    words = " " + func.replace(subject, "/", " ", type_=String) + " "
+    phrases = [f" {noun} {number} " for number in scope.cases for noun in ("case", "cases")]
+    phrases += (f" {key.hex()} " for key in scope.customers)
+    is_freeze = subject.in_([f"freeze {hit.hex()}" for hit in scope.hits])
+    return or_(is_freeze, *map(words.contains, phrases))
 
 
 def verify_access_log_chain(

@@ -14,10 +14,14 @@ from sqlalchemy import Connection, Row, select
 from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.text_checks import plain
 from tallystick.services.compliance.cases import hit_decisions, payment_decisions
+from tallystick.services.compliance.cases.blocked_amount_queries import list_case_blocked_amounts
 from tallystick.services.compliance.cases.closing import was_closed_by_service
-from tallystick.services.compliance.cases.customer_queries import require_customer
+from tallystick.services.compliance.cases.customer_queries import (
+    find_frozen_customers,
+    require_customer,
+)
 from tallystick.services.compliance.cases.filing import DEADLINE_MS, find_open_case
-from tallystick.services.compliance.cases.queries import UNASSIGNED, require_case
+from tallystick.services.compliance.cases.queries import UNASSIGNED, load_case_file, require_case
 from tallystick.services.compliance.cases.store import (
     CaseKey,
     EventKind,
@@ -25,7 +29,7 @@ from tallystick.services.compliance.cases.store import (
     append_event,
     create_case,
 )
-from tallystick.services.compliance.cases.views import CaseOutcome
+from tallystick.services.compliance.cases.views import EXONERATING_OUTCOMES, CaseOutcome
 from tallystick.services.database.queries.customers import list_customer_accounts
 from tallystick.services.database.queries.name_lookup import require_readable_account
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
@@ -60,6 +64,14 @@ class CaseAction(StrEnum):
     WAIVE_STEP = "waive_step"
 
 
+DECISION_ACTIONS: Final = (
+    CaseAction.DECIDE,
+    CaseAction.CLEAR_HIT,
+    CaseAction.CONFIRM_HIT,
+    CaseAction.RETURN_PAYMENT,
+    CaseAction.WAIVE_STEP,
+)
+"""The actions whose refusal the access log records."""
 _PAYMENT_EVENTS: Final = {
     CaseAction.RETURN_PAYMENT: EventKind.RETURN_ORDERED,
     CaseAction.WAIVE_STEP: EventKind.STEP_WAIVED,
@@ -94,7 +106,47 @@ async def open_case(
 
     If the customer already has an open case, the reason is added to it as a note.
     """
-    text = require_text(reason, "a reason for opening the case")
+    note = NewEvent(
+        EventKind.NOTE, now_ms, text=require_text(reason, "a reason for opening the case")
+    )
+    return await _add_to_open_case(books, officer, customer, note)
+
+
+async def record_submission(
+    books: Books, officer: Officer, cases: Sequence[int], customer: bytes, event: NewEvent
+) -> None:
+    """Record why an officer submits a signed transaction, before it is sent.
+
+    The event goes into `cases`, or else into the customer's open case or a new one. Sending the
+    same decision again adds nothing.
+    """
+    event = replace(event, text=require_text(event.text, "a reason for the decision"))
+    if not cases:
+        await _add_to_open_case(books, officer, customer, event)
+        return
+    author = await asyncio.to_thread(pseudonymize_subject, books.keys, officer.name)
+
+    def write_events(connection: Connection) -> None:
+        lock_access_log_head(connection, officer.bank)
+        for number in cases:
+            key = CaseKey(officer.bank, number)
+            _append_once(connection, books.keys, key, replace(event, author=author))
+
+    await books.database.write_durably(write_events)
+
+
+def _append_once(connection: Connection, vault: Vault, key: CaseKey, event: NewEvent) -> None:
+    require_case(connection, key)
+    query = select(CASE_EVENTS.c.number).where(key.events())
+    query = query.filter_by(kind=event.kind.value, value=event.value, author=event.author)
+    if connection.scalar(query.limit(1)) is None:
+        append_event(connection, vault, key, event)
+
+
+async def _add_to_open_case(
+    books: Books, officer: Officer, customer: bytes, event: NewEvent
+) -> int:
+    """Add an event to the customer's open case, or to a new one. A note can open a case itself."""
     account = None if len(customer) == ID_BYTES else customer
 
     def read_customer_accounts(snapshot: ReadSnapshot) -> tuple[bytes, ...]:
@@ -115,16 +167,18 @@ async def open_case(
         lock_access_log_head(connection, officer.bank)
         if is_erasure_recorded(connection, person_id):
             raise bad_field_error("No case was opened: this customer has just been erased.")
-        if (case := find_open_case(connection, officer.bank, accounts, person_id)) is not None:
+        is_note = event.kind is EventKind.NOTE
+        if (case := find_open_case(connection, officer.bank, accounts, person_id)) is None:
+            deadline, text = str(event.time_ms + DEADLINE_MS), event.text if is_note else ""
+            opening = NewEvent(EventKind.OPENED, event.time_ms, author, deadline, text=text)
+            key = create_case(connection, vault, officer.bank, (account, person_id), opening)
+        else:
             key = CaseKey(officer.bank, case.number)
-            _require_event_capacity(case)
-            note = NewEvent(EventKind.NOTE, now_ms, author, text=text)
-            append_event(connection, vault, key, note)
-            return key.number
-        opened_event = NewEvent(
-            EventKind.OPENED, now_ms, author, str(now_ms + DEADLINE_MS), text=text
-        )
-        key = create_case(connection, vault, officer.bank, (account, person_id), opened_event)
+            if is_note:
+                _require_event_capacity(case)
+                append_event(connection, vault, key, replace(event, author=author))
+        if not is_note:
+            _append_once(connection, vault, key, replace(event, author=author))
         return key.number
 
     return await books.database.write_durably(write_case)
@@ -147,6 +201,8 @@ async def change_case(
     accounts = await books.run_query(_read_case_accounts, key)
     payment, is_hub_customer = None, False
     if event.kind is EventKind.DECIDED:
+        if change.outcome in EXONERATING_OUTCOMES:
+            await books.run_query(_require_nothing_withheld, officer, number, change.outcome)
         await books.run_query(hit_decisions.require_freezes_applied, vault, key)
         await books.run_query(payment_decisions.require_payments_enforced, key)
     elif change.action in _PAYMENT_EVENTS:
@@ -202,6 +258,34 @@ def _prepare_case(
             append_event(connection, vault, key, reopening)
             return require_case(connection, key)
     return case
+
+
+def _require_nothing_withheld(
+    snapshot: ReadSnapshot, officer: Officer, number: int, outcome: CaseOutcome
+) -> None:
+    """Refuse an outcome that blocked money or a freeze contradicts.
+
+    A false positive concerns only the hits, so the customer may be frozen for another reason.
+    """
+    case = load_case_file(snapshot, officer, number)
+    if any(hit.state != "cleared" for hit in case.hits):
+        return  # `require_hits_decided` refuses this under the bank's lock.
+    if list_case_blocked_amounts(snapshot, officer.viewer, case):
+        raise bad_field_error(
+            "Money in this case is still blocked. Release it, or choose another outcome."
+        )
+    keys = [customer.id for customer in case.summary.customers]
+    keys += (account.party.account for account in case.accounts)
+    if outcome is CaseOutcome.NOT_SUSPICIOUS and find_frozen_customers(
+        snapshot, officer.bank, keys
+    ):
+        raise bad_field_error("The customer is frozen. Lift the freeze, or choose another outcome.")
+
+
+def check_confirmation(change: CaseChange) -> None:
+    """Refuse the confirmation of a hit if one of its reasons is missing."""
+    require_text(change.text, "a reason for the decision on the hit")
+    _validate_freeze_choice(change)
 
 
 def _validate_freeze_choice(change: CaseChange) -> str:

@@ -9,7 +9,7 @@ from collections.abc import Collection, Sequence
 from functools import lru_cache
 from typing import Any, Final, Literal, NamedTuple
 
-from sqlalchemy import CompoundSelect, Connection, Select, Table, or_, select, union
+from sqlalchemy import CompoundSelect, Connection, Select, Table, func, or_, select, union
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import derive_return_ids, ids_for_uetr, parse_uetr_id
@@ -27,7 +27,9 @@ from tallystick.services.compliance.screening import hits
 from tallystick.services.compliance.screening.freeze_scope import find_freeze_subjects
 from tallystick.services.compliance.screening.requests import list_gateway_accounts
 from tallystick.services.compliance.screening.stopped_payments import find_ordered_returns
+from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.database.queries.periods import get_block_time_ms
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.store import access_log
 from tallystick.services.database.store.customer_payments import (
@@ -44,6 +46,8 @@ from tallystick.services.personal_data.tables import is_erasure_recorded
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched
 
+RESUMPTION_MS_MAX: Final = 120_000
+"""The lifetime of the fraud service's transactions, with a minute for the clocks' difference."""
 _OPEN_IDS: Final = select(MESSAGES.c.key).where(MESSAGES.c.due_ms.is_not(None))
 _ID_UNUSED: Final = RejectReason.UNKNOWN_ACCOUNT.number, RejectReason.WRONG_KEYS.number
 
@@ -100,7 +104,7 @@ def freeze_customer(
     hit = hits.add_hit(connection, vault, bank, party, [hits.FREEZE_MATCH], now_ms)
     key, title = hit.id.hex(), hits.FREEZE_MATCH.list_name
     hits.confirm_hit(connection, bank, key, now_ms)
-    details = alerts.AlertDetails((reason,), party.facts, party.display_name, key)
+    details = alerts.AlertDetails((reason,), party.facts, party.display_name, key, author=author)
     alert = alerts.NewAlert(
         alerts.AlertSource.SANCTIONS,
         bank,
@@ -134,15 +138,37 @@ def read_freeze_state(
         freezes &= find_freeze_subjects(snapshot.connection, vault, bank, [person])[person]
     if not freezes:
         return None
-    frozen, has_unknown, _ = find_unstopped_payments(snapshot, vault, bank, freezes)
+    frozen, has_unknown, paused = find_unstopped_payments(snapshot, vault, bank, freezes)
+    can_settle = any(
+        id_ not in paused or _may_be_resuming(snapshot, bank, paused[id_], causes)
+        for id_, causes in frozen.items()
+    )
     due_accounts = (
         account
         for hit in list_due_freezes(snapshot.connection, vault, bank)
         if hit.person in freezes and hit.freeze_state == "due"
         for account in list_accounts_to_freeze(snapshot, vault, bank, hit)
     )
-    is_pending = frozen or has_unknown or list_unfrozen_accounts(snapshot, bank, due_accounts)
+    is_pending = can_settle or has_unknown or list_unfrozen_accounts(snapshot, bank, due_accounts)
     return "pending" if is_pending else "in_force"
+
+
+def _may_be_resuming(snapshot: ReadSnapshot, bank: int, digest: bytes, freezes: set[bytes]) -> bool:
+    """Return whether a payment's resumption was due before its freezes, and can still settle.
+
+    The fraud service resumes no payment of a customer who is already frozen.
+    """
+    connection, table = snapshot.connection, snapshot.tables.controls.restrictions
+    latest_decision = select(func.max(func.coalesce(HITS.c.decided_ms, HITS.c.found_ms)))
+    is_freeze = hits.has_bank(bank), HITS.c.account == hits.ANY_ACCOUNT, HITS.c.state != "cleared"
+    frozen_ms = connection.scalar(latest_decision.where(*is_freeze, HITS.c.person.in_(freezes)))
+    if frozen_ms is None:  # a ledger restriction, which is no newer than the bank's latest
+        query = select(func.max(table.c.position)).filter_by(bank=bank, ended=None)
+        position = connection.scalar(query.where(HAS_STOP_FLAG)) or 0
+        frozen_ms = get_block_time_ms(snapshot, decode_position(position).height)
+    hit_ids = pending_payments.find_pending_hits(snapshot, bank, [digest]).get(digest, {})
+    cleared_ms = connection.scalar(latest_decision.where(HITS.c.id.in_(hit_ids))) or 0
+    return cleared_ms < frozen_ms and snapshot.as_of.time_ms <= frozen_ms + RESUMPTION_MS_MAX
 
 
 def find_frozen_payments(

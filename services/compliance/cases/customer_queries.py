@@ -1,8 +1,8 @@
 """Finds a bank's customers, and loads everything that a customer's page shows."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain, islice
 from typing import Any, Final
 
@@ -28,6 +28,7 @@ from tallystick.services.compliance.cases.views import (
     CaseSummary,
 )
 from tallystick.services.compliance.holds import load_legs_at
+from tallystick.services.compliance.screening.freeze_scope import find_freeze_subjects
 from tallystick.services.database.payment_messages import LimitUse
 from tallystick.services.database.queries.account_history import read_balances
 from tallystick.services.database.queries.account_lookup import get_limit_usage
@@ -148,6 +149,21 @@ def search_customers(
     return _name_customers(snapshot, officer.bank, chain(dict.fromkeys(keys), similar))
 
 
+def find_frozen_customers(snapshot: ReadSnapshot, bank: int, keys: Collection[bytes]) -> set[bytes]:
+    """Return those of these customers' keys that a freeze covers, in whole or in part."""
+    if not keys or not (freezes := read_freezes(snapshot, bank)):
+        return set()
+    vault = require_present(snapshot.vault, "customers require the vault")
+    customers = load_customers(snapshot, bank, keys)
+    people = {key: [item.id] if item.id else item.people for key, item in customers.items()}
+    subjects = find_freeze_subjects(snapshot.connection, vault, bank, set(chain(*people.values())))
+    return {
+        key
+        for key, customer in customers.items()
+        if not freezes.isdisjoint(chain(customer.accounts, *map(subjects.__getitem__, people[key])))
+    }
+
+
 def _has_words(name: str, text: str) -> bool:
     """Return whether each word of a text is part of a name, as it is written or transliterated."""
     return not text.strip() or any(
@@ -180,7 +196,8 @@ def _name_customers(
         candidates = load_customers(snapshot, bank, batch).values()
         names = name_customers(snapshot, bank, [(customer, END_MS) for customer in candidates])
         customers |= {named.id: named for named in names if named}
-    return list(customers.values())
+    frozen = find_frozen_customers(snapshot, bank, customers)
+    return [replace(named, is_frozen=key in frozen) for key, named in customers.items()]
 
 
 def _iter_recent(snapshot: ReadSnapshot, officer: Officer) -> Iterator[tuple[bytes, str]]:
@@ -256,24 +273,21 @@ def load_customer_file(
         cases=cases,
         freeze=_read_freeze(snapshot, customer, freezes),
         held_accounts=held_accounts,
-        other_names=_list_other_names(snapshot, named, customer, held_accounts),
+        other_names=_list_other_names(snapshot, named, customer),
         namesakes=_list_namesakes(snapshot, named, customer),
         as_of=snapshot.as_of,
     )
 
 
 def _list_other_names(
-    snapshot: ReadSnapshot,
-    named: NamedCustomer,
-    customer: BankCustomer,
-    held_accounts: Sequence[HeldAccount],
+    snapshot: ReadSnapshot, named: NamedCustomer, customer: BankCustomer
 ) -> dict[str, NameSource]:
     """Return the customer's former and claimed names. A joint holder's name is neither."""
     listed = [(entry.name, NameSource.DIRECTORY) for entry in customer.entries if customer.id]
     claims = list_claimed_names(snapshot, customer)
     seen, names = {"", derive_name_key(named.name)}, dict[str, NameSource]()
-    for held in held_accounts:
-        seen.update(map(derive_name_key, held.joint_holders.values()))
+    if not customer.id:  # an account's entries name its holders
+        seen.update(derive_name_key(entry.name) for entry in customer.entries)
     for name, source in listed + [(claim.name, source) for claim, source in claims.items()]:
         if (key := derive_name_key(name)) not in seen:
             seen.add(key)

@@ -19,6 +19,7 @@ from tallystick.services.compliance.alerts import (
     AlertSource,
     NewAlert,
     alert_id,
+    decrypt_alert_details,
     raise_alerts,
 )
 from tallystick.services.compliance.cases.closing import close_cleared_cases
@@ -31,6 +32,7 @@ from tallystick.services.compliance.cases.store import (
     create_case,
 )
 from tallystick.services.compliance.fraud_alerts.queries import load_fraud_alerts_at
+from tallystick.services.compliance.screening.hits import FREEZE_MATCH
 from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.database.queries.customers import list_customer_accounts
@@ -258,10 +260,23 @@ def _file_alert_batch(
         announce(connection, Topic.RECORDS)
         alert_event = NewEvent(EventKind.ALERT, now_ms, alert=alert_id(row.key))
         append_event(connection, vault, key, alert_event)
+        if order := _read_freeze_order(vault, row):
+            append_event(connection, vault, key, order)
         if is_sanctions and case is not None and deadline_ms < case.deadline_ms:
             deadline_event = NewEvent(EventKind.DEADLINE, now_ms, value=str(deadline_ms))
             append_event(connection, vault, key, deadline_event)
     return len(rows)
+
+
+def _read_freeze_order(vault: Vault, alert: Row[Any]) -> NewEvent | None:
+    """Return who ordered the freeze that an alert reports, and why."""
+    if alert.title != FREEZE_MATCH.list_name:
+        return None
+    (details,) = decrypt_alert_details(vault, [alert])
+    if details is None or not details.author:
+        return None
+    kind, reason = EventKind.FREEZE_ORDERED, details.reasons[0]
+    return NewEvent(kind, alert.raised_ms, details.author, alert=alert_id(alert.key), text=reason)
 
 
 def _find_case_with_capacity(

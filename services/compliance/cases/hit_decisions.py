@@ -9,8 +9,9 @@ from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.compliance.alerts import AlertSource, alert_id, decrypt_alert_details
 from tallystick.services.compliance.cases import freezes
+from tallystick.services.compliance.cases.hit_queries import find_hit_batch, list_waiting_batches
 from tallystick.services.compliance.cases.store import CaseKey, EventKind, NewEvent
-from tallystick.services.compliance.cases.views import CaseOutcome
+from tallystick.services.compliance.cases.views import EXONERATING_OUTCOMES, CaseOutcome
 from tallystick.services.compliance.screening.hits import (
     ANY_ACCOUNT,
     FROZEN_CUSTOMER,
@@ -105,8 +106,10 @@ def require_hits_decided(
         raise bad_field_error("Clear or confirm every sanctions hit before you close the case.")
     if outcome is CaseOutcome.SANCTIONS_MATCH and "confirmed" not in states:
         raise bad_field_error("This case has no confirmed hit. Choose another outcome.")
-    if outcome is CaseOutcome.FALSE_POSITIVE and "confirmed" in states:
-        raise bad_field_error("This case has a confirmed hit. Clear it, or choose another outcome.")
+    if outcome in EXONERATING_OUTCOMES and "confirmed" in states:
+        raise bad_field_error(
+            "This case has a confirmed hit or a freeze. Lift it, or choose another outcome."
+        )
 
 
 def require_freezes_applied(snapshot: ReadSnapshot, vault: Vault, key: CaseKey) -> None:
@@ -138,6 +141,14 @@ def approve_clearance(
     """Record one reviewer's signature to clear a hit, and return the event to append."""
     if hit.state == "cleared":
         raise bad_field_error("The hit is already cleared.")
+    batch = (
+        None if hit.first_approver else find_hit_batch(list_waiting_batches(connection, bank), hit)
+    )
+    if batch:  # A signature on the hit alone would be another first one.
+        raise bad_field_error(
+            f"{batch.signed_by} has signed a batch that contains this hit. A second reviewer must "
+            "sign the same batch, which is listed with the open hits."
+        )
     policy, release = read_policy(connection, bank), build_clearance(hit)
     is_approved = add_signature(connection, bank, release, signature)
     event = replace(event, text=name_signer(policy, release, signature, user, event.text))

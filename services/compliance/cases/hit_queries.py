@@ -1,35 +1,37 @@
-"""Builds the hits of a case, and what the ledger has done because of them."""
+"""Builds the hits of a case, and finds the alerts and waiting batches that contain a hit."""
 
 from collections import defaultdict
-from collections.abc import Collection, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Sequence
+from typing import NamedTuple
 
-from sqlalchemy import Connection, Row, select
+from sqlalchemy import Connection, select
 
 from tallystick.common.errors import require_present
-from tallystick.network.wire.transactions import Seize
-from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
-from tallystick.services.compliance.alerts import alert_id, decrypt_alert_details
+from tallystick.services.compliance.alerts import (
+    AlertSource,
+    alert_id,
+    decrypt_alert_details,
+    derive_storage_key,
+)
 from tallystick.services.compliance.cases import freezes
 from tallystick.services.compliance.cases.views import (
     AlertView,
+    FreezeOrder,
     HitView,
-    LedgerEvent,
-    LedgerEventKind,
+    WaitingBatch,
 )
-from tallystick.services.compliance.screening.hits import Hit, load_hits
+from tallystick.services.compliance.screening.hits import FROZEN_CUSTOMER, Hit, load_hits
 from tallystick.services.compliance.screening.lists import ListVersion, list_versions
-from tallystick.services.database.cursor import decode_position
-from tallystick.services.database.queries.name_lookup import load_assets_by_code
-from tallystick.services.database.queries.periods import get_block_time_ms
+from tallystick.services.compliance.screening.policy import Batch
+from tallystick.services.compliance.screening.signed_log import list_batch_proposals
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.database.tables.cases import CASES
-from tallystick.services.database.tables.controls import reference_end
 from tallystick.services.database.tables.screening import BLOCKED
 from tallystick.services.personal_data.authors import resolve_pseudonyms
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.batches import batched
+from tallystick.wallet.core.screening_statements import parse_cleared_hit
 
 
 class OpenAlert(NamedTuple):
@@ -76,6 +78,8 @@ def build_hit_views(
     hits = load_hits(snapshot.connection, vault, bank, alerts_by_hit)
     versions = list_versions(snapshot.connection, bank, ended=True)
     officers = resolve_pseudonyms(vault, filter(None, (hit.first_approver for hit in hits)))
+    has_open_hit = any(hit.state == "open" for hit in hits)
+    batches = list_waiting_batches(snapshot.connection, bank) if has_open_hit else []
     views = []
     for hit in sorted(hits, key=lambda hit: hit.state != "open"):
         accounts = freezes.list_accounts_to_freeze(snapshot, vault, bank, hit)
@@ -95,69 +99,50 @@ def build_hit_views(
                 freeze_refusal=hit.freeze_refusal,
                 is_hub_customer=freezes.is_hub_customer(snapshot, vault, bank, hit),
                 is_frozen_at_gateway=hit.is_freeze and hit.state != "cleared",
+                freeze_order=_read_freeze_order(snapshot.connection, vault, bank, hit),
+                batch=find_hit_batch(batches, hit),
             )
         )
     return tuple(views)
 
 
-def list_ledger_events(
-    snapshot: ReadSnapshot, bank: int, hit_ids: Collection[str]
-) -> tuple[LedgerEvent, ...]:
-    """Return the freezes, seizures and releases that these hits have caused, oldest first."""
-    ids = [bytes.fromhex(hit_id) for hit_id in hit_ids]
+def list_waiting_batches(connection: Connection, bank: int) -> list[WaitingBatch]:
+    """Return the batches with a first signature. Another decision on one of its hits voids it."""
+    return [
+        WaitingBatch([parse_cleared_hit(item.sentence) for item in change.releases], signers[0])
+        for _, _, signers, change in list_batch_proposals(connection, bank)
+        if signers and isinstance(change, Batch)
+    ]
+
+
+def find_hit_batch(batches: Sequence[WaitingBatch], hit: Hit) -> WaitingBatch | None:
+    """Return the first of these batches that would clear a hit."""
+    return next((batch for batch in batches if hit.id.hex().startswith(tuple(batch.hits))), None)
+
+
+def list_hit_references(connection: Connection, hits: Sequence[HitView]) -> set[bytes]:
+    """Return the references of the freezes and blocks that these hits can cause."""
+    ids = [bytes.fromhex(hit.id) for hit in hits]
     references = set(map(freezes.freeze_reference, ids))
     for batch in batched(ids):
-        query = select(BLOCKED.c.digest).where(BLOCKED.c.hit.in_(batch))
-        references.update(snapshot.connection.scalars(query))
-    table = snapshot.tables.controls.restrictions
-    changes_query = select(table).filter_by(by_authority=False).where(table.c.bank + 0 == bank)
-    rows = [
-        row
-        for batch in batched(references)
-        for row in snapshot.connection.execute(
-            changes_query.where(
-                reference_end(table).in_([reference[-8:] for reference in batch]),
-                table.c.reference.in_(batch),
-            )
+        references.update(
+            connection.scalars(select(BLOCKED.c.digest).where(BLOCKED.c.hit.in_(batch)))
         )
-    ]
-    assets = load_assets_by_code(snapshot, (row.asset for row in rows))
-    events = []
-    amounts_by_restriction: dict[tuple[bytes, bytes], dict[str, int]] = {}
-    for row in sorted(rows, key=lambda row: (row.position, row.step)):
-        blocked_amounts = amounts_by_restriction.setdefault((row.subject, row.reference), {})
-        if (change := _describe_change(snapshot, row, blocked_amounts)) is not None:
-            position = decode_position(row.position)
-            kind, code, amount_minor = change
-            time_ms = get_block_time_ms(snapshot, position.height)
-            events.append(LedgerEvent(kind, time_ms, position, assets.get(code), amount_minor))
-    return tuple(events)
+    return references
 
 
-def _describe_change(
-    snapshot: ReadSnapshot, row: Row[Any], blocked_amounts: dict[str, int]
-) -> tuple[LedgerEventKind, str, int] | None:
-    """Return a change's kind, asset and amount, and update the reference's `blocked_amounts`."""
-    if not row.asset and not blocked_amounts:
-        kind = LedgerEventKind.FROZEN if row.flags else LedgerEventKind.UNFROZEN
-        return kind, "", 0
-    if row.kind == NUMBER_BY_KIND[Seize]:
-        payments = snapshot.tables.payments.c
-        assets = snapshot.tables.assets.c
-        asset_code, amount_minor = snapshot.connection.execute(
-            select(assets.code, payments.amount_minor).where(
-                payments.position == row.position, assets.number == payments.asset
-            )
-        ).one()
-        blocked_amounts[asset_code] = row.amount_minor
-        if not row.amount_minor:
-            del blocked_amounts[asset_code]
-        return LedgerEventKind.SEIZED, asset_code, amount_minor
-    if row.asset:
-        blocked_amounts[row.asset] = row.amount_minor
+def _read_freeze_order(
+    connection: Connection, vault: Vault, bank: int, hit: Hit
+) -> FreezeOrder | None:
+    """Return the order in a freeze's first alert, which may be in an earlier case."""
+    if hit.party.role != FROZEN_CUSTOMER:
         return None
-    asset_code = next(iter(blocked_amounts))  # A release writes one row for each asset.
-    return LedgerEventKind.RELEASED, asset_code, blocked_amounts.pop(asset_code)
+    key = derive_storage_key(bank, AlertSource.SANCTIONS, hit.id.hex())
+    rows = connection.execute(select(ALERTS).filter_by(key=key)).all()
+    for details in filter(None, decrypt_alert_details(vault, rows)):
+        author = resolve_pseudonyms(vault, [details.author])[details.author]
+        return FreezeOrder(author or None, " ".join(details.reasons))
+    return FreezeOrder(None, "")
 
 
 def _find_list_versions(hit: Hit, versions: Sequence[ListVersion]) -> tuple[ListVersion, ...]:

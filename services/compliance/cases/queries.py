@@ -24,7 +24,8 @@ from tallystick.services.compliance.alerts import (
     alert_id,
     decrypt_alert_details,
 )
-from tallystick.services.compliance.cases.hit_queries import build_hit_views, list_ledger_events
+from tallystick.services.compliance.cases.hit_queries import build_hit_views, list_hit_references
+from tallystick.services.compliance.cases.ledger_events import list_ledger_events
 from tallystick.services.compliance.cases.money_flow import compute_money_flow
 from tallystick.services.compliance.cases.related_cases import (
     select_customer_cases,
@@ -32,6 +33,7 @@ from tallystick.services.compliance.cases.related_cases import (
 )
 from tallystick.services.compliance.cases.stopped_payment_queries import build_payment_views
 from tallystick.services.compliance.cases.store import (
+    HOLD_DECISIONS,
     CaseKey,
     EventKind,
     decrypt_event_texts,
@@ -194,6 +196,15 @@ def load_case_file(snapshot: ReadSnapshot, officer: Officer, number: int) -> Cas
     subject = BankCustomer(key.bank, tuple(party.account for party in parties), (case.person,))
     flow, customer_flows = _compute_flows(snapshot, officer, summary, subject, alerts)
     events = connection.execute(select_events().where(key.events()).order_by(CASE_EVENTS.c.number))
+    history = build_event_views(snapshot, events.all())
+    ledger_events = list_ledger_events(
+        snapshot,
+        officer,
+        references=list_hit_references(connection, hits),
+        holds=_list_hold_digests(alerts, history),
+        accounts=subject.accounts,
+        from_ms=flow.from_ms,
+    )
     return CaseFile(
         summary=summary,
         accounts=tuple(
@@ -204,14 +215,21 @@ def load_case_file(snapshot: ReadSnapshot, officer: Officer, number: int) -> Cas
         other_cases=other_cases,
         customer_cases=customer_cases,
         earlier_alerts=build_alert_views(snapshot, officer, earlier_alert_rows),
-        history=build_event_views(snapshot, events.all()),
+        history=history,
         flow=flow,
         customer_flows=customer_flows,
         as_of=snapshot.as_of,
         hits=hits,
-        ledger_events=list_ledger_events(snapshot, key.bank, [hit.id for hit in hits]),
+        ledger_events=ledger_events,
         stopped_payments=build_payment_views(snapshot, key),
     )
+
+
+def _list_hold_digests(alerts: Sequence[AlertView], history: Sequence[CaseEvent]) -> set[bytes]:
+    """Return the held payments that raised an alert in a case, or that were decided in it."""
+    holds = (alert.payment.hold_outcome for alert in alerts if alert.payment)
+    decided = (event.value for event in history if event.kind in HOLD_DECISIONS)
+    return {hold.digest for hold in holds if hold} | {bytes.fromhex(value) for value in decided}
 
 
 def _compute_flows(

@@ -22,6 +22,7 @@ from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Seize
+from tallystick.services.compliance.cases.actions import require_text
 from tallystick.services.compliance.cases.blocked_amount_queries import (
     BlockedAmount,
     list_blocked_amounts,
@@ -80,9 +81,11 @@ async def plan_seizure(
     number: int,
     blocked: BlockedAmount,
     accounts: SeizureAccounts,
+    reason: str,
     now_ms: int,
 ) -> None:
     """Add a seizure to a case's history. Raises `Refused(BAD_FIELD)` if it could not settle."""
+    reason = require_text(reason, "a reason for the seizure")
     await books.run_query(_check_accounts, officer, blocked, accounts)
     key = CaseKey(officer.bank, number)
     restriction = blocked.restriction
@@ -99,7 +102,7 @@ async def plan_seizure(
     )
     text = (
         f"{format_money(blocked.amount_minor, asset.exponent)} {asset.code} from account "
-        f"{blocked.account.hex()} into account {accounts.creditor.hex()}."
+        f"{blocked.account.hex()} into account {accounts.creditor.hex()}.\n{reason}"
     )
     author = await asyncio.to_thread(pseudonymize_subject, books.keys, officer.name)
     encoded_plan = json.encode(plan).decode()

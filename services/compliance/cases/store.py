@@ -48,6 +48,11 @@ class EventKind(StrEnum):
     RETURN_ORDERED = "return_ordered"
     WAIVER_APPROVED = "waiver_approved"
     STEP_WAIVED = "step_waived"
+    FREEZE_ORDERED = "freeze_ordered"
+    HOLD_RELEASE = "hold_release"
+    HOLD_DENIAL = "hold_denial"
+    RESTRICTION = "restriction"
+    LIFT = "lift"
 
 
 HIT_DECISIONS: Final = (
@@ -60,7 +65,17 @@ HIT_DECISIONS: Final = (
     EventKind.WAIVER_APPROVED,
     EventKind.STEP_WAIVED,
 )
-DECISIONS: Final = (EventKind.DECIDED, EventKind.REOPENED, *HIT_DECISIONS)
+HOLD_DECISIONS: Final = (EventKind.HOLD_RELEASE, EventKind.HOLD_DENIAL)
+DECISIONS: Final = (
+    EventKind.DECIDED,
+    EventKind.REOPENED,
+    EventKind.SEIZURE,
+    EventKind.FREEZE_ORDERED,
+    EventKind.RESTRICTION,
+    EventKind.LIFT,
+    *HOLD_DECISIONS,
+    *HIT_DECISIONS,
+)
 
 
 @dataclass(frozen=True, slots=True)

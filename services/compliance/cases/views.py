@@ -9,6 +9,7 @@ from typing import Final
 from tallystick.services.compliance.alerts import AlertDetails, AlertSide, AlertSource
 from tallystick.services.compliance.cases.store import EventKind
 from tallystick.services.compliance.screening.hits import (
+    FREEZE_MATCH,
     FreezeState,
     HitState,
     ListMatch,
@@ -33,13 +34,22 @@ class CaseOutcome(StrEnum):
     FALSE_POSITIVE = "false_positive"
 
 
+EXONERATING_OUTCOMES: Final = (CaseOutcome.NOT_SUSPICIOUS, CaseOutcome.FALSE_POSITIVE)
+"""The outcomes that a confirmed hit or blocked money contradicts."""
+
+
 class LedgerEventKind(StrEnum):
-    """What the ledger has done because of a hit."""
+    """What the ledger has done to a case's accounts, amounts and held payments."""
 
     FROZEN = "frozen"
     UNFROZEN = "unfrozen"
     SEIZED = "seized"
     RELEASED = "released"
+    RESTRICTED = "restricted"
+    UNRESTRICTED = "unrestricted"
+    HOLD_APPROVED = "hold_approved"
+    HOLD_DENIED = "hold_denied"
+    HOLD_CANCELLED = "hold_cancelled"
 
 
 OUTCOME_NAMES: Final[Mapping[str, str]] = {
@@ -72,10 +82,25 @@ EVENT_NAMES: Final[Mapping[str, str]] = {
     EventKind.RETURN_ORDERED: "Return of a payment ordered",
     EventKind.WAIVER_APPROVED: "First approval to waive a step",
     EventKind.STEP_WAIVED: "Outstanding step waived",
+    EventKind.FREEZE_ORDERED: "Freeze ordered",
+    EventKind.HOLD_RELEASE: "Release of a held payment submitted",
+    EventKind.HOLD_DENIAL: "Denial of a held payment submitted",
+    EventKind.RESTRICTION: "Restriction submitted",
+    EventKind.LIFT: "Lift of a restriction submitted",
+    LedgerEventKind.RESTRICTED: "Restriction added",
+    LedgerEventKind.UNRESTRICTED: "Restriction lifted",
+    LedgerEventKind.HOLD_APPROVED: "Release of a held payment approved",
+    LedgerEventKind.HOLD_DENIED: "Held payment denied",
+    LedgerEventKind.HOLD_CANCELLED: "Held payment cancelled",
     LedgerEventKind.FROZEN: "Accounts frozen",
     LedgerEventKind.UNFROZEN: "Freeze lifted",
     LedgerEventKind.SEIZED: "Amount seized",
     LedgerEventKind.RELEASED: "Amount released",
+}
+_FREEZE_EVENT_NAMES: Final[Mapping[str, str]] = {
+    EventKind.CLEAR_APPROVED: "First approval to unfreeze",
+    EventKind.HIT_CLEARED: "Unfreezing approved",
+    EventKind.HIT_CONFIRMED: "Freeze confirmed",
 }
 
 
@@ -86,6 +111,19 @@ class AlertCount:
     source: AlertSource
     title: str
     alerts: int
+
+    @property
+    def is_freeze(self) -> bool:
+        """Whether the alerts come from the bank's own freeze."""
+        return self.source is AlertSource.SANCTIONS and self.title == FREEZE_MATCH.list_name
+
+    @property
+    def label(self) -> str:
+        """The title as pages show it. Hits without a list have capitalized titles."""
+        if self.is_freeze:
+            return "Freeze"
+        is_list = self.source is AlertSource.SANCTIONS and self.title.islower()
+        return f"List: {self.title}" if is_list else self.title
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,6 +199,24 @@ class AlertView:
 
 
 @dataclass(frozen=True, slots=True)
+class FreezeOrder:
+    """Who froze a customer, and why."""
+
+    author: str | None
+    """None if an earlier release recorded the author only in the access log."""
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class WaitingBatch:
+    """A batch of clearances that needs a second reviewer's signature."""
+
+    hits: list[str]
+    """The first 12 digits of each hit's id."""
+    signed_by: str
+
+
+@dataclass(frozen=True, slots=True)
 class HitView:
     """A sanctions hit with the alerts that it has raised in one case."""
 
@@ -185,6 +241,24 @@ class HitView:
     is_hub_customer: bool = False
     """Whether confirming it freezes the party at the gateway."""
     is_frozen_at_gateway: bool = False
+    freeze_order: FreezeOrder | None = None
+    """Set if the hit records a freeze that the bank ordered, and no match with a list."""
+    batch: WaitingBatch | None = None
+
+    @property
+    def title(self) -> str:
+        """What the hit is, as the page and the export call it."""
+        if self.freeze_order:
+            return "Freeze"
+        is_own = self.matches and all(match.is_freeze for match in self.matches)
+        return "Payment of a frozen account" if is_own else "Sanctions hit"
+
+    @property
+    def status(self) -> str:
+        """The state, as the page and the export call it."""
+        if self.freeze_order:
+            return "Unfrozen" if self.state == "cleared" else "Frozen"
+        return "Undecided" if self.state == "open" else self.state.capitalize()
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,14 +287,25 @@ class StoppedPaymentView:
 
 
 @dataclass(frozen=True, slots=True)
+class Signer:
+    """An account that signed a transaction, with the bank's name for it if there is one."""
+
+    account: bytes
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
 class LedgerEvent:
-    """A transaction that changed a restriction of one of a case's hits."""
+    """A transaction that changed a restriction in a case, or decided one of its held payments."""
 
     kind: LedgerEventKind
     time_ms: int
     place: LedgerPosition
     asset: Asset | None
     amount_minor: int
+    signers: tuple[Signer, ...]
+    is_for_hit: bool = False
+    """Whether one of the case's hits caused the restriction."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -320,6 +405,35 @@ class CaseFile:
     def list_stopped_payments(self, hit: HitView) -> list[StoppedPaymentView]:
         """Return those of `stopped_payments` that a hit concerns."""
         return [payment for payment in self.stopped_payments if hit.id in payment.hits]
+
+    def name_event(self, event: CaseEvent | LedgerEvent) -> str:
+        """Return the heading of an entry of the timeline."""
+        if isinstance(event, CaseEvent) and event.kind in _FREEZE_EVENT_NAMES:
+            freezes = (hit for hit in self.hits if hit.freeze_order)
+            if any(alert.id == event.alert for hit in freezes for alert in hit.alerts):
+                return _FREEZE_EVENT_NAMES[event.kind]
+        return EVENT_NAMES[event.kind]
+
+    def find_first_approval(self, hit: HitView) -> CaseEvent | None:
+        """Return the event of the approval that waits for a second one, if this case has it."""
+        alerts = {alert.id for alert in hit.alerts}
+        approvals = (
+            event
+            for event in reversed(self.history)
+            if event.kind is EventKind.CLEAR_APPROVED and event.alert in alerts
+        )
+        return next(approvals, None) if hit.first_approver or hit.batch else None
+
+    @property
+    def positions(self) -> list[int]:
+        """The ledger position of everything that the case shows, most important first: the alerts'
+        payments, the ledger's events, and the money flows from newest to oldest.
+        """
+        payments = (payment for alert in self.alerts for payment in (alert.payment, alert.ended))
+        cited = (item.place.position for item in (*payments, *self.ledger_events) if item)
+        flows = self.flow, *(flow for _, flow in self.customer_flows)
+        summed = {position for flow in flows for position in flow.positions}
+        return list(dict.fromkeys([*cited, *sorted(summed, reverse=True)]))
 
     @property
     def timeline(self) -> list[CaseEvent | LedgerEvent]:

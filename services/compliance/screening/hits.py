@@ -160,6 +160,11 @@ class ListMatch(Struct, frozen=True, omit_defaults=True):
         """Identifies this version of the entry."""
         return self.list_name, self.fingerprint
 
+    @property
+    def is_freeze(self) -> bool:
+        """Whether it stands for the bank's own freeze, and not for an entry of a list."""
+        return self.list_name == FREEZE_MATCH.list_name
+
 
 FREEZE_MATCH: Final = ListMatch(
     "frozen customers", "freeze", b"", "Frozen by your bank", 100, ("the account is frozen",), ()
@@ -185,10 +190,7 @@ class Hit(NamedTuple):
     @property
     def is_list_match(self) -> bool:
         """Whether it concerns only a list, and no freeze or missing message."""
-        has_entries = any(
-            match.fingerprint and match.list_name != FREEZE_MATCH.list_name
-            for match in self.matches
-        )
+        has_entries = any(match.fingerprint and not match.is_freeze for match in self.matches)
         return has_entries and not self.is_freeze
 
 

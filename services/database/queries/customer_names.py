@@ -23,7 +23,7 @@ from tallystick.services.database.store.customer_payments import (
     decrypt_customer_name,
 )
 from tallystick.services.database.tables.customers import CUSTOMER_PAYMENTS
-from tallystick.services.personal_data.holdings import END_MS
+from tallystick.services.personal_data.holdings import END_MS, read_account_holdings
 from tallystick.services.personal_data.name_index import read_identifiers
 
 NAMES_MAX: Final = 50
@@ -53,6 +53,10 @@ class NamedCustomer:
     name: str
     hub_account: str = ""
     name_source: NameSource | None = None
+    number: str = ""
+    """The customer number, if the bank has given one."""
+    is_frozen: bool = False
+    """Set only in the results of a search."""
 
 
 def find_customer_name(
@@ -109,7 +113,8 @@ def _name_holder(
     marks = {mark for account in current for mark in marks_by_account.get(account, ())}
     held = [entry for entry in customer.entries if marks & {*entry.unique_identifiers}]
     numbers = ", ".join(sorted({entry.iban or entry.number for entry in held}))
-    return NamedCustomer(id_, customer.entries[0].name, numbers, NameSource.DIRECTORY)
+    entry = customer.entries[0]
+    return NamedCustomer(id_, entry.name, numbers, NameSource.DIRECTORY, entry.customer_number)
 
 
 def _name_account(
@@ -139,15 +144,21 @@ def _name_account(
 def list_claimed_names(
     snapshot: ReadSnapshot, customer: BankCustomer, until_ms: int = END_MS
 ) -> dict[CustomerName, NameSource]:
-    """Return the names in a customer's newest payments. Those in outgoing ones come first."""
+    """Return the names in a customer's newest payments. Those in outgoing ones come first.
+
+    A name in a payment of a joint account may be either holder's, so it counts for neither.
+    """
     if (vault := snapshot.vault) is None:
         return {}
+    holdings = read_account_holdings(snapshot.connection, customer.people) if customer.id else ()
+    others = [row for row in holdings if row.bank == customer.bank and row.customer != customer.id]
     parameters: dict[str, object] = {"bank": customer.bank, "until_ms": until_ms}
     payments = [
         CustomerPayment(*row)
         for person in customer.people
         for row in snapshot.connection.execute(_NEWEST_PAYMENTS, parameters | {"person": person})
         if customer.has_held(person, row.time_ms)
+        and not any(other.account == person and other.covers(row.time_ms) for other in others)
     ]
     names: dict[CustomerName, NameSource] = {}
     for payment in sorted(payments, key=lambda payment: payment.sender is not None):

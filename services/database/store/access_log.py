@@ -31,6 +31,8 @@ class AccessAction(StrEnum):
     """Opened a case, or changed its owner, deadline or notes."""
     DECISION = "decision"
     ERASURE = "erasure"
+    REFUSED = "refused"
+    """Tried to open what they may not see, or to make a decision that was refused."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -260,6 +260,7 @@ def test_case_shows_its_next_step_by_itself_and_keeps_a_typed_note(
             tab.get_by_role("link", name="Tavrik Olmusen").click()
             tab.get_by_label("Reason for your decision").fill("Same passport.")
             tab.get_by_role("button", name="Confirm and block").click()
+            tab.get_by_role("button", name="Confirm the hit").click()
             notice, note = tab.get_by_role("status"), tab.get_by_label("Add a note")
             expect(notice).to_contain_text("The hit is confirmed. Waiting for the ledger")
             expect(notice).to_be_focused()

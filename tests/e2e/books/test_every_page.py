@@ -270,6 +270,7 @@ def review_held_payment(site: Site) -> None:
         user.open(f"{payment}/send", "case")
         user.open(payment, "case")
         user.fill(account=site.bank.reviewer.account.hex())
+        user.fill(reason="The customer does not know the payee.")
         user.press("Deny", "decide_sign")
         site.bank.error = UNKNOWN_OUTCOME
         user.press("Sign and deny", "case", 202)
@@ -301,6 +302,7 @@ def freeze_customers(site: Site) -> None:
     site.bank.harness.index_new_blocks()
     with site.visit("read:own submit compliance", site.bank.root) as user:
         user.open(f"/customers/{holder.account.hex()}", "customer")
+        user.fill(**{"freeze-reason": "Court order."})
         user.press("Freeze account", "control_sign")
         user.press("Sign and submit", "account_controls")
         user.open(f"/customers/{holder.account.hex()}", "customer")
@@ -318,7 +320,7 @@ def freeze_customers(site: Site) -> None:
         user.open(user.find_link("/customers/"), "customer")
         user.fill(**{"freeze-reason": "Court order."})
         user.press("Freeze customer", "customer")
-        user.sees("clear its hit in the case")
+        user.sees("choose Unfreeze in its case")
         user.sees("This customer is frozen")
         frozen_accounts = user.tab.locator("[aria-labelledby=held] li:has(.badge) .code")
         assert set(frozen_accounts.all_inner_texts()) == {current, savings, joint}
@@ -367,10 +369,15 @@ def sign_screening_decisions(site: Site) -> None:
         user.press("Sign and submit", "case_file")
         user.sees("has approved clearing")
     bank.hit(bank.customer(), "Tovar Mirelnik", 42_00)
-    for person, button in (ANNA, "Review selected"), (BEN, "Review this batch"):
-        with site.visit_with_token(token, person) as user:
-            user.open("/hits?sort=weakest&select=all", "hits")
-            user.press(button, "hit_batch")
+    for person, name in (ANNA, "Anna"), (BEN, "Ben"):
+        own_token = harness.token("read:own submit compliance", ALDER, sub=name)
+        with site.visit_with_token(own_token, person) as user:
+            if person is ANNA:
+                user.open("/hits?sort=weakest&select=all", "hits")
+                user.press("Review selected", "hit_batch")
+            else:
+                user.open("/", "officer_home")
+                user.open(user.find_link("/hits?hits="), "hit_batch")
             user.sees("Tovar Mirelnik")
             user.fill(**{"batch-reason": "Other birth dates."})
             user.press("Clear", "hit_batch")

@@ -52,7 +52,7 @@ def parse_period(request: web.Request, query: Mapping[str, str]) -> Period:
     response=PageOfAccessLog,
     query={
         "user": "The subject of a user's token.",
-        "action": "sign_in, view, export, change, decision or erasure.",
+        "action": "sign_in, view, export, change, decision, erasure or refused.",
         **TIME_RANGE_PARAMS,
         **PAGE_PARAMS,
     },

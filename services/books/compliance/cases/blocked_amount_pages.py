@@ -18,6 +18,7 @@ from tallystick.services.books.payments import control_signing
 from tallystick.services.books.people.payee_directory import resolve_payee
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.compliance.cases.actions import TEXT_MAX
 from tallystick.services.compliance.cases.blocked_amount_queries import (
     BlockedAmount,
     list_case_blocked_amounts,
@@ -89,7 +90,9 @@ async def handle_blocked_amount_form(page_request: PageRequest) -> web.StreamRes
         if action == "plan":
             accounts = await _parse_seizure_accounts(page_request, form)
             books, now_ms = page_request.books, page_request.now_ms
-            await plan_seizure(books, officer, case_number, blocked_amount, accounts, now_ms)
+            await plan_seizure(
+                books, officer, case_number, blocked_amount, accounts, form.get("text", ""), now_ms
+            )
             return redirect(_page_path(case_number))
     except Refused as error:
         return await _render_amounts_page(page_request, error.detail, form)
@@ -187,6 +190,7 @@ async def _render_amounts_page(
         signers=await control_signing.list_signers(page_request),
         fault=error_message,
         typed=form_values or {},
+        text_max=TEXT_MAX,
     )
 
 

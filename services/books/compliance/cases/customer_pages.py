@@ -1,18 +1,19 @@
 """The customer search, and each customer's page with its freeze form."""
 
 from asyncio import to_thread
+from collections.abc import Mapping
 from re import fullmatch
 from typing import Final
 
 from aiohttp import web
 
-from tallystick.network.wire.errors import bad_field_error, bad_request_error
+from tallystick.network.wire.errors import Refused, bad_field_error, bad_request_error
 from tallystick.network.wire.money import asset_decimals
 from tallystick.services.books.compliance.cases.flow_diagram import build_flow_diagram
 from tallystick.services.books.payments.control_signing import list_signers
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
-from tallystick.services.compliance.cases.actions import TEXT_MAX
+from tallystick.services.compliance.cases.actions import TEXT_MAX, require_text
 from tallystick.services.compliance.cases.customer_freezes import freeze_customer
 from tallystick.services.compliance.cases.customer_queries import (
     PAGE_SIZE,
@@ -24,6 +25,7 @@ from tallystick.services.compliance.cases.customer_queries import (
 from tallystick.services.compliance.cases.filing import file_alerts
 from tallystick.services.compliance.cases.views import OUTCOME_NAMES
 from tallystick.services.compliance.screening.freeze_scope import list_holder_ledger_accounts
+from tallystick.services.compliance.screening.hits import FREEZE_MATCH
 from tallystick.services.personal_data.authors import pseudonymize_subject
 from tallystick.services.personal_data.holdings import END_MS
 from tallystick.services.personal_data.vault import PersonId
@@ -52,6 +54,12 @@ async def show_customers_page(page_request: PageRequest) -> web.StreamResponse:
 @PAGES.add("GET /customers/{customer}")
 async def show_customer_page(page_request: PageRequest) -> web.StreamResponse:
     """Render one customer."""
+    return await _render_customer(page_request)
+
+
+async def _render_customer(
+    page_request: PageRequest, error_message: str = "", form: Mapping[str, str] | None = None
+) -> web.Response:
     officer, key = page_request.require_officer(), _parse_key(page_request)
     cursor, before = (END_MS, 0), page_request.query_parameter("before")
     if match := fullmatch(r"([0-9]{1,15})-([0-9]{1,6})", before):
@@ -67,10 +75,13 @@ async def show_customer_page(page_request: PageRequest) -> web.StreamResponse:
     return page_request.render_page(
         "customer.html",
         record.as_of,
+        400 if error_message else 200,
         record=record,
         before=before,
         signers=await list_signers(page_request) if record.accounts else (),
-        typed={},
+        typed=form or {},
+        fault=error_message,
+        freeze_title=FREEZE_MATCH.list_name,
         summed_max=SUMMED_MAX,
         draw=build_flow_diagram,
         decimals=asset_decimals,
@@ -90,7 +101,7 @@ async def freeze_hub_customer(page_request: PageRequest) -> web.StreamResponse:
         _parse_key(page_request),
         page_request.books,
     )
-    reason = (await page_request.read_form()).get("text", "").strip().replace("\r\n", "\n")
+    form = await page_request.read_form()
     named, customer = await books.run_query(require_customer, officer.bank, key)
     if customer.accounts and not customer.id:
         raise bad_field_error(
@@ -100,8 +111,10 @@ async def freeze_hub_customer(page_request: PageRequest) -> web.StreamResponse:
     covered = await books.database.read(list_holder_ledger_accounts, *target, page_request.now_ms)
     if (customer.accounts or covered) and not page_request.identity.token:
         raise bad_field_error("Freezing a customer's ledger accounts requires the scope submit.")
-    if not 0 < len(reason) <= TEXT_MAX:
-        raise bad_field_error(f"Enter a reason of at most {TEXT_MAX:,} characters.")
+    try:
+        reason = require_text(form.get("text", ""), "a reason for the freeze")
+    except Refused as error:
+        return await _render_customer(page_request, error.detail, form)
     author = await to_thread(pseudonymize_subject, books.keys, officer.name)
     await books.database.write_durably(
         freeze_customer,

@@ -103,6 +103,14 @@ class CaseListVersion(Struct, frozen=True, kw_only=True):
     digest: Hex
 
 
+class CaseFreezeOrder(Struct, frozen=True, kw_only=True):
+    """Who froze a customer, and why."""
+
+    author: str | None
+    """Null for a freeze from release 0.6.0 or earlier, whose author is in the access log."""
+    reason: str
+
+
 class CaseHit(Struct, frozen=True, kw_only=True):
     """A sanctions hit, whose alerts describe the screened party and the matching list entries."""
 
@@ -121,6 +129,8 @@ class CaseHit(Struct, frozen=True, kw_only=True):
     is_freeze_declined: bool
     freeze_refusal: str | None = None
     """The reason code of the last freeze or unfreeze request that the ledger rejected."""
+    freeze_order: CaseFreezeOrder | None = None
+    """Set if the hit records a freeze that your bank ordered."""
 
 
 class CaseStoppedPayment(Struct, frozen=True, kw_only=True):
@@ -148,14 +158,23 @@ class CaseStoppedPayment(Struct, frozen=True, kw_only=True):
     first_approver: str | None
 
 
+class CaseSigner(Struct, frozen=True, kw_only=True):
+    """An account that signed a transaction."""
+
+    account: Hex
+    name: str
+    """Its role, or empty. Only exports include a reviewer's name."""
+
+
 class CaseLedgerEvent(Struct, frozen=True, kw_only=True):
-    """A freeze, seizure or release of funds on the ledger, caused by a case's sanctions hit."""
+    """A restriction, seizure or release of funds, or a decision on a held payment."""
 
     kind: LedgerEventKind
     time_ms: int
     place: str
     asset: str | None
     amount_minor: Minor | None
+    signers: list[CaseSigner] = []
 
 
 class CaseEvent(Struct, frozen=True, kw_only=True):
@@ -167,7 +186,9 @@ class CaseEvent(Struct, frozen=True, kw_only=True):
     author: str | None
     """Null if the service caused the event."""
     value: str
-    """The new owner, the deadline in Unix milliseconds, or the outcome."""
+    """The new owner, the deadline in Unix milliseconds, the outcome, or the digest of a held
+    payment or a submitted transaction.
+    """
     alert: str
     text: str
 

@@ -7,19 +7,16 @@ hash. `cases.export_verification` checks the folder offline.
 import io
 import json
 import zipfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from hashlib import sha256
 from typing import Any, Final
 
 from msgspec import UNSET, structs, to_builtins
-from sqlalchemy import select
 
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.genesis import genesis_hash
-from tallystick.network.wire.transactions import Seize
-from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.services.books.api.serializers import serialize_payment
 from tallystick.services.books.compliance.cases.export_verification import (
     CASE_FILE,
@@ -31,7 +28,6 @@ from tallystick.services.books.compliance.cases.serializers import serialize_cas
 from tallystick.services.compliance.cases.queries import load_case_file
 from tallystick.services.compliance.cases.store import EventKind
 from tallystick.services.compliance.cases.views import (
-    EVENT_NAMES,
     OUTCOME_NAMES,
     SOURCE_NAMES,
     AlertView,
@@ -39,10 +35,11 @@ from tallystick.services.compliance.cases.views import (
     CaseFile,
     HitView,
     LedgerEvent,
-    LedgerEventKind,
+    MoneyFlow,
 )
 from tallystick.services.compliance.holds import load_payments_at
 from tallystick.services.database.blocks.receipts import ReceiptBuilder
+from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.queries.limit_findings import make_amount_formatter
 from tallystick.services.database.queries.name_lookup import bank_name
 from tallystick.services.database.queries.payee_names import with_payee_names
@@ -50,9 +47,10 @@ from tallystick.services.database.queries.receipt_redaction import redact_receip
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.view_models import IndexedPayment
 from tallystick.services.database.visibility import Officer
+from tallystick.services.sql.batches import batched
 
-FLOW_RECEIPTS_MAX: Final = 500
-"""Maximum number of receipts for the money flow, in addition to those of the alerts."""
+RECEIPTS_MAX: Final = 2_500
+"""Maximum number of receipts. It covers the holds and outcomes of a full case's alerts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,22 +78,22 @@ def export_case(snapshot: ReadSnapshot, officer: Officer, number: int, now_ms: i
     """Return the export of one of the bank's cases. The caller must log it before releasing it."""
     snapshot = with_payee_names(snapshot)
     case = load_case_file(snapshot, officer, number)
-    payments = _load_case_payments(snapshot, officer, case)
-    files = {}
-    payment_documents = []
+    positions = case.positions
+    payments = _load_payments(snapshot, officer, case, positions[:RECEIPTS_MAX])
+    files, proven = {}, []
     builder = ReceiptBuilder(snapshot.connection)
     for _, payment in sorted(payments.items()):
         receipt = redact_receipt(snapshot, officer.viewer, builder.build_receipt(payment.place))
         if receipt is not None:
             files[receipt_path(str(payment.place))] = receipt_to_bytes(receipt)
-            payment_documents.append(serialize_payment(payment))
+            proven.append(payment)
+    unproven = set(positions).difference(payment.place.position for payment in proven)
+    omitted = [str(decode_position(position)) for position in sorted(unproven)]
     bank = bank_name(snapshot, officer.bank)
-    case_document = to_builtins(structs.replace(serialize_case_file(case), as_of=UNSET))
-    files[CASE_FILE] = _encode_json(
-        case_document | {"bank": bank, "payments": to_builtins(payment_documents)}
-    )
-    omitted_count = len(set(case.flow.positions) - payments.keys())
-    summary_lines = _iter_summary_lines(case, bank, len(payment_documents), omitted_count)
+    document = to_builtins(structs.replace(serialize_case_file(case), as_of=UNSET))
+    document |= {"bank": bank, "payments": to_builtins(list(map(serialize_payment, proven)))}
+    files[CASE_FILE] = _encode_json(document | {"omitted_receipts": omitted})
+    summary_lines = _iter_summary_lines(case, bank, len(proven), len(omitted))
     files["summary.txt"] = "\n".join(summary_lines).encode() + b"\n"
     files[MANIFEST_FILE] = _encode_json(
         {
@@ -112,28 +110,15 @@ def export_case(snapshot: ReadSnapshot, officer: Officer, number: int, now_ms: i
     return CaseExport(f"case-{number}", files)
 
 
-def _load_case_payments(
-    snapshot: ReadSnapshot, officer: Officer, case: CaseFile
+def _load_payments(
+    snapshot: ReadSnapshot, officer: Officer, case: CaseFile, positions: Sequence[int]
 ) -> dict[int, IndexedPayment]:
-    flow_positions = set(case.flow.positions[:FLOW_RECEIPTS_MAX])
-    payments = dict(load_payments_at(snapshot, officer.viewer, flow_positions))
-    for alert in case.alerts:
-        for payment in (alert.payment, alert.ended):
-            if payment:
-                payments[payment.place.position] = payment
-    payments |= load_payments_at(snapshot, officer.viewer, _find_seizure_positions(snapshot, case))
-    return payments
-
-
-def _find_seizure_positions(snapshot: ReadSnapshot, case: CaseFile) -> set[int]:
-    """Return the positions of the seizures of the case's hits and accounts, even after closing."""
-    changes = snapshot.tables.controls.restrictions.c
-    accounts = [account.party.account for account in case.accounts]
-    conditions = changes.subject.in_(accounts), changes.kind == NUMBER_BY_KIND[Seize]
-    query = select(changes.position).where(*conditions).order_by(changes.position.desc())
-    seizures = (event for event in case.ledger_events if event.kind is LedgerEventKind.SEIZED)
-    positions = {event.place.position for event in seizures}
-    return positions | set(snapshot.connection.scalars(query.limit(FLOW_RECEIPTS_MAX)))
+    """Return the transactions at these positions, and the alerts' payments as the case has them."""
+    payments: dict[int, IndexedPayment] = {}
+    for batch in batched(positions):
+        payments |= load_payments_at(snapshot, officer.viewer, set(batch))
+    cited = (payment for alert in case.alerts for payment in (alert.payment, alert.ended))
+    return payments | {payment.place.position: payment for payment in cited if payment}
 
 
 def _iter_summary_lines(
@@ -154,6 +139,9 @@ def _iter_summary_lines(
     yield from (f"Account:  {account.party.account.hex()}" for account in case.accounts)
     for hit in case.hits:
         yield from _iter_hit_lines(hit)
+        for stopped in case.list_stopped_payments(hit):
+            amount = make_amount_formatter(stopped.asset)(stopped.amount_minor)
+            yield f"    Stopped payment of {amount}: {stopped.status}"
     other_alerts = [alert for alert in case.alerts if alert.hit_state is None]
     if other_alerts:
         yield "\nAlerts"
@@ -161,25 +149,46 @@ def _iter_summary_lines(
         yield f"  {_format_timestamp(alert.raised_ms)}  {SOURCE_NAMES[alert.source]}: {alert.title}"
         yield from _iter_alert_details(alert)
         yield from _iter_payment_lines(alert)
+    for customer, flow in case.customer_flows:
+        yield from _iter_flow_lines(customer.name, flow)
+    yield from _iter_history_lines(case)
+    yield f"\nReceipts: {receipt_count:,}"
+    if omitted_count:
+        yield f"Not included: {omitted_count:,} receipts, listed in case.json as omitted_receipts."
+    yield "To verify this folder: tallystick cases verify FOLDER --genesis genesis.json"
+
+
+def _iter_flow_lines(customer: str, flow: MoneyFlow) -> Iterator[str]:
+    period = f"{_format_timestamp(flow.from_ms)} to {_format_timestamp(flow.to_ms)}"
+    yield f"\nMoney flow of {customer or 'the customer'}, {period}"
+    for asset_flow in flow.assets:
+        for label, side in ("Received", asset_flow.received), ("Sent", asset_flow.sent):
+            total = make_amount_formatter(asset_flow.asset)(sum(row.total_minor for row in side))
+            yield f"  {label} {total}, payments: {sum(row.payments for row in side):,}"
+    if flow.is_partial:
+        yield f"  Only the newest {len(flow.positions):,} payments are included."
+
+
+def _iter_history_lines(case: CaseFile) -> Iterator[str]:
     yield "\nHistory"
     for event in case.timeline:
-        heading = f"  {_format_timestamp(event.time_ms)}  {EVENT_NAMES[event.kind]}"
+        heading = f"  {_format_timestamp(event.time_ms)}  {case.name_event(event)}"
         if isinstance(event, LedgerEvent):
             format_minor = make_amount_formatter(event.asset)
             amount = f" {format_minor(event.amount_minor)}" if event.asset else ""
-            yield f"{heading}:{amount} at ledger position {event.place}"
+            names = " and ".join(signer.name or signer.account.hex() for signer in event.signers)
+            yield f"{heading}:{amount} at ledger position {event.place}, signed by {names}"
             continue
         author = "" if event.author is None else f" by {event.author}"
         yield f"{heading}{author}{_format_event_value(event)}"
         yield from (f"    | {line}" for line in event.text.splitlines())
-    yield f"\nReceipts: {receipt_count:,}"
-    if omitted_count or case.flow.is_partial:
-        yield "The receipts of the money flow's older payments are not included."
-    yield "To verify this folder: tallystick cases verify FOLDER --genesis genesis.json"
 
 
 def _iter_hit_lines(hit: HitView) -> Iterator[str]:
-    yield f"\nSanctions hit {hit.id}: {hit.state}, found {_format_timestamp(hit.found_ms)}"
+    state = hit.status.lower() if hit.freeze_order else hit.state
+    yield f"\n{hit.title} {hit.id}: {state}, found {_format_timestamp(hit.found_ms)}"
+    if order := hit.freeze_order:
+        yield f"    Ordered{f' by {order.author}' if order.author else ''}: {order.reason}"
     for version in hit.lists:
         published = f", published {version.published}" if version.published else ""
         yield (

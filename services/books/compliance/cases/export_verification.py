@@ -68,6 +68,8 @@ class _Alert(msgspec.Struct):
 class _Case(msgspec.Struct):
     alerts: list[_Alert]
     payments: list[_Payment]
+    omitted_receipts: list[str] | None = None
+    """The positions that the case shows without a receipt. Exports up to 0.6.0 do not list them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,6 +178,10 @@ def _iter_checks(
     verifier = Verifier(genesis)
     errors = (_find_payment_error(files, verifier, payment) for payment in payments)
     success_message = f"{len(payments):,} payments match receipts that the validators signed"
+    if case.omitted_receipts is None:
+        success_message += "; the export does not say whether it omits any"
+    elif case.omitted_receipts:
+        success_message += f"; the receipts of {len(case.omitted_receipts):,} more are omitted"
     yield _make_check("receipts", next(filter(None, errors), None), success_message)
 
 

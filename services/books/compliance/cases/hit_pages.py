@@ -9,13 +9,15 @@ from aiohttp import web
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.cases.filters import parse_hit_page
-from tallystick.services.books.compliance.cases.pages import get_nonempty_fields
+from tallystick.services.books.compliance.cases.pages import load_current_payments
+from tallystick.services.books.compliance.page_filters import get_nonempty_fields
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
 from tallystick.services.compliance.cases import hit_batches
-from tallystick.services.compliance.cases.actions import TEXT_MAX, CaseAction
+from tallystick.services.compliance.cases.actions import DECISION_ACTIONS, TEXT_MAX, CaseAction
 from tallystick.services.compliance.cases.filing import file_alerts
 from tallystick.services.compliance.cases.hit_queue import SORTED_MAX, HitOrder, list_open_hits
+from tallystick.services.compliance.cases.officers import is_reviewer
 from tallystick.services.compliance.screening.signed_log import SignatureRequired
 from tallystick.services.database.visibility import Officer
 from tallystick.wallet.core.screening_statements import build_statement_typed_data
@@ -35,8 +37,16 @@ PAGES: Final = PageTable(log=None)
 
 @PAGES.add("GET /hits")
 async def show_hits_page(page_request: PageRequest) -> web.StreamResponse:
-    """Render the bank's open hits."""
-    return await _render_queue(page_request, page_request.require_officer())
+    """Render the bank's open hits, or the batch that the parameter `hits` names."""
+    officer = page_request.require_officer()
+    if not (ids := page_request.query_parameter("hits").split()):
+        return await _render_queue(page_request, officer)
+    try:
+        return await _render_batch(page_request, officer, ids, {})
+    except Refused as error:
+        if error.reason is not RejectReason.BAD_FIELD:
+            raise
+        return await _render_queue(page_request, officer, error.detail)
 
 
 @PAGES.add("POST /hits")
@@ -48,7 +58,8 @@ async def review_or_decide_hits(page_request: PageRequest) -> web.StreamResponse
     ]
     ids = form.get("hits", "").split() or checked
     try:
-        if (action := form.get("action")) not in (CaseAction.CLEAR_HIT, CaseAction.CONFIRM_HIT):
+        action, has_reason = form.get("action"), form.get("text", "").strip()
+        if action not in (CaseAction.CLEAR_HIT, CaseAction.CONFIRM_HIT) or not has_reason:
             return await _render_batch(page_request, officer, ids, form)
         decision = hit_batches.BatchDecision(
             ids, action == CaseAction.CLEAR_HIT, form.get("text", ""), form.get("signature", "")
@@ -59,6 +70,8 @@ async def review_or_decide_hits(page_request: PageRequest) -> web.StreamResponse
     except Refused as error:
         if error.reason not in (RejectReason.BAD_FIELD, RejectReason.FORBIDDEN):
             raise
+        if form.get("action") in DECISION_ACTIONS:
+            await page_request.record_refusal(form["action"])
         return await _render_queue(page_request, officer, error.detail, ids)
     return redirect("/hits")
 
@@ -78,7 +91,9 @@ async def _render_queue(
         await page_request.run_query(lambda snapshot, _: snapshot.as_of),
         400 if error_message else 200,
         queue=await books.database.read(list_open_hits, books.keys, officer.bank, order, offset),
-        batches=await books.database.read(hit_batches.list_waiting_batches, officer.bank),
+        batches=await page_request.run_query(
+            lambda snapshot, _: hit_batches.describe_waiting_batches(snapshot, officer)
+        ),
         orders=_ORDER_NAMES,
         order=order,
         offset=offset,
@@ -97,17 +112,22 @@ async def _render_batch(
     statement: str = "",
 ) -> web.Response:
     """Show every hit above the form that decides them, or that signs `statement`."""
-    books = page_request.books
-    review = await books.database.read(hit_batches.review_batch, books.keys, officer.bank, ids)
+    batch = await page_request.run_query(
+        lambda snapshot, _: hit_batches.load_batch_details(snapshot, officer, ids)
+    )
+    alerts = [alert for hit in batch.hits for alert in hit.alerts]
     await page_request.record_view("/hits")
     return page_request.render_page(
         "hit_batch.html",
         await page_request.run_query(lambda snapshot, _: snapshot.as_of),
-        queued=review.hits,
+        400 if "text" in form and not form["text"].strip() else 200,
+        batch=batch,
+        has_signed=batch.waiting and is_reviewer(officer.name, batch.waiting.signed_by),
+        current_payments=await page_request.run_query(load_current_payments, alerts),
         ids=" ".join(ids),
         reason=form.get("text", ""),
         text_max=TEXT_MAX,
         statement=statement,
-        typed=json.dumps(build_statement_typed_data(statement)),
+        typed=json.dumps(build_statement_typed_data(statement)) if statement else form,
         chain=hex(page_request.terms.chain),
     )

@@ -9,6 +9,7 @@ from typing import Annotated, Final, Literal
 from aiohttp import hdrs, web
 from pydantic import Field, StrictInt
 
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.json_body import parse_json_body
 from tallystick.services.books.api.access_recorder import RECORDER
@@ -47,12 +48,14 @@ from tallystick.services.books.compliance.cases.serializers import (
 from tallystick.services.books.compliance.cases.sheets import build_sheet
 from tallystick.services.compliance.cases import hit_batches
 from tallystick.services.compliance.cases.actions import (
+    DECISION_ACTIONS,
     CaseAction,
     CaseChange,
     change_case,
     open_case,
 )
 from tallystick.services.compliance.cases.filing import file_alerts
+from tallystick.services.compliance.cases.hit_queries import list_waiting_batches
 from tallystick.services.compliance.cases.hit_queue import list_open_hits
 from tallystick.services.compliance.cases.queries import list_cases, load_case_file
 from tallystick.services.compliance.cases.signed_changes import (
@@ -148,12 +151,12 @@ async def get_open_hits(request: web.Request) -> documents.OpenHits:
         hits = list(map(serialize_open_hit, review.hits))
         return documents.OpenHits(hits=hits, total=len(hits), statement=review.statement)
     queue = await read(list_open_hits, vault, bank, *parse_hit_page(query))
-    batches = await read(hit_batches.list_waiting_batches, bank)
+    batches = await read(list_waiting_batches, bank)
     return documents.OpenHits(
         hits=list(map(serialize_open_hit, queue.hits)),
         total=queue.total,
         next=queue.next,
-        batches=[documents.WaitingHitBatch(**batch._asdict()) for batch in batches],
+        batches=[build_document(documents.WaitingHitBatch, batch) for batch in batches],
     )
 
 
@@ -284,7 +287,13 @@ async def create_case_event(request: web.Request) -> documents.CaseVersion:
     officer = _require_officer(request)
     number = parse_case_number(request.match_info["number"])
     case_change = CaseChange(**dict(await parse_json_body(request, NewCaseEvent)))
-    version = await change_case(deps.books, officer, number, case_change, deps.now_ms())
+    try:
+        version = await change_case(deps.books, officer, number, case_change, deps.now_ms())
+    except Refused as refusal:
+        if case_change.action in DECISION_ACTIONS and refusal.reason is RejectReason.BAD_FIELD:
+            subject = f"/v1/cases/{number} {case_change.action}"
+            await request.app[RECORDER].record_refusal(officer.viewer, subject, deps.now_ms())
+        raise
     return documents.CaseVersion(version=version)
 
 

@@ -111,6 +111,8 @@ def _serialize_hit(hit: HitView) -> documents.CaseHit:
         alerts=[alert.id for alert in hit.alerts],
         unfrozen_accounts=hit.unfrozen,
         is_freeze_declined=hit.freeze_state == "declined",
+        freeze_order=hit.freeze_order
+        and build_document(documents.CaseFreezeOrder, hit.freeze_order),
     )
 
 

@@ -9,9 +9,16 @@ from aiohttp import web
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.compliance.controls.pages import load_restriction_names
+from tallystick.services.books.compliance.page_filters import (
+    FieldErrors,
+    get_nonempty_fields,
+    read_scope_filters,
+)
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.services.compliance import restrictions
+from tallystick.services.compliance.cases.restriction_causes import find_restriction_cases
 from tallystick.services.compliance.limits.incoming_findings import list_incoming_findings
 from tallystick.services.compliance.limits.reported_payments import list_reported_payments
 from tallystick.services.database.queries import limit_rows
@@ -55,11 +62,33 @@ async def show_restrictions_page(page_request: PageRequest) -> web.StreamRespons
         restrictions.list_restriction_history if view else restrictions.list_active_restrictions
     )
     query = await _parse_control_query(page_request, ControlDetail.RESTRICTIONS)
-    page = await page_request.run_query(fetch_page, query)
-    bank = "" if query.bank is None else query.bank
-    views = {"": "In force", "history": "Changes and seizures"}
+    errors, officer = FieldErrors(), page_request.find_officer()
+    scopes = await read_scope_filters(page_request, officer, errors) if officer else ()
+
+    def read(snapshot: ReadSnapshot, viewer: Viewer) -> tuple[Page[Any], dict[str, Any]]:
+        filters = [
+            restrictions.match_restrictions(snapshot, scope.accounts, scope.references)
+            for scope in scopes
+        ]
+        page = fetch_page(snapshot, viewer, query, *filters)
+        total, blocked = restrictions.sum_active_restrictions(snapshot, viewer, query, *filters)
+        causes = find_restriction_cases(snapshot, officer, page.lines) if officer else {}
+        return page, {"total": total, "blocked": blocked, "causes": causes}
+
+    page, values = await page_request.run_query(read)
+    await load_restriction_names(page_request, page.lines)
     return page_request.render_page(
-        "restrictions.html", page.as_of, page=page, view=view, views=views, bank=bank
+        "restrictions.html",
+        page.as_of,
+        400 if errors else 200,
+        page=page,
+        view=view,
+        views={"": "In force", "history": "Changes and seizures"},
+        bank="" if query.bank is None else query.bank,
+        fields=get_nonempty_fields(page_request, "case", "customer"),
+        errors=errors,
+        is_officer=officer is not None,
+        **values,
     )
 
 

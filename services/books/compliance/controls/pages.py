@@ -2,7 +2,7 @@
 findings, and the buttons that restrict it. Only its bank and the regulator may open it.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import reduce
 from operator import or_
@@ -21,10 +21,13 @@ from tallystick.network.wire.transactions.controls import LimitRow, Period, Rest
 from tallystick.services.books.api.dependencies import run_query
 from tallystick.services.books.compliance.controls.node_limits import AccountUsage, RowUsage
 from tallystick.services.books.payments import control_signing
+from tallystick.services.books.payments.decision_reasons import read_reason
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.compliance.cases.actions import TEXT_MAX
 from tallystick.services.compliance.cases.blocked_amount_queries import build_blocked_amounts
 from tallystick.services.compliance.cases.freezes import FREEZE_FLAGS
+from tallystick.services.compliance.cases.restriction_causes import find_restriction_cases
 from tallystick.services.compliance.limits.incoming_findings import (
     IncomingPage,
     list_incoming_findings,
@@ -87,6 +90,22 @@ class AccountControls:
 @PAGES.add("GET /accounts/{account}/controls")
 async def show_account_controls_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the controls of the account in the URL."""
+    return await _render_controls(page_request)
+
+
+async def load_restriction_names(
+    page_request: PageRequest, restrictions: Sequence[IndexedRestriction]
+) -> None:
+    """Name the accounts to which these restrictions apply, and their signers."""
+    accounts = {account for item in restrictions for account in item.accounts[:3]}
+    await page_request.load_account_names(
+        accounts | {item.actor.account for item in restrictions if item.actor}
+    )
+
+
+async def _render_controls(
+    page_request: PageRequest, reason_error: str = "", form: Mapping[str, str] | None = None
+) -> web.Response:
     account = page_request.path_account
     controls = await run_query(
         page_request.request, _load_account_controls, page_request.viewer, account
@@ -105,9 +124,19 @@ async def show_account_controls_page(page_request: PageRequest) -> web.StreamRes
         measure = MEASURES[row.measure].name
         return usage_by_row.get((limit_set.asset.code, source, measure, period, row.per_customer))
 
+    listed, officer = (*controls.restrictions, *controls.history.lines), page_request.find_officer()
+    await load_restriction_names(page_request, listed)
     return page_request.render_page(
         "account_controls.html",
         controls.history.as_of,
+        400 if reason_error else 200,
+        causes=await page_request.run_query(
+            lambda snapshot, _: find_restriction_cases(snapshot, officer, listed) if officer else {}
+        ),
+        is_officer=officer is not None,
+        reason_error=reason_error,
+        typed=form or {},
+        text_max=TEXT_MAX,
         controls=controls,
         usage_of=find_row_usage,
         has_usage=usage is not None,
@@ -122,6 +151,11 @@ async def prepare_restriction(page_request: PageRequest) -> web.StreamResponse:
     form = await control_signing.read_bank_form(page_request)
     account = page_request.path_account
     controls = await page_request.run_query(_load_account_controls, account)
+    is_freeze = form.get("action") == "freeze" and "lift" not in form
+    try:
+        reason = read_reason(page_request, form, is_required=is_freeze)
+    except Refused as error:
+        return await _render_controls(page_request, error.detail, form)
     flags_to_add = flags_to_lift = control_builder.NO_FLAGS
     if form.get("action") in ACTIONS and "lift" not in form:
         flags_to_add, title, effect = ACTIONS[form["action"]]
@@ -162,7 +196,7 @@ async def prepare_restriction(page_request: PageRequest) -> web.StreamResponse:
         ("Effect", effect),
     ]
     back_url = f"/accounts/{account.hex()}/controls"
-    return control_signing.render_sign_page(page_request, draft, title, facts, back_url)
+    return control_signing.render_sign_page(page_request, draft, title, facts, back_url, reason)
 
 
 def _find_restrictions_to_lift(

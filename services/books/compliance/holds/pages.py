@@ -6,6 +6,7 @@ also reports decisions whose outcome is unknown. The ledger enforces who may dec
 `compliance` lists the cases.
 """
 
+from collections.abc import Sequence
 from secrets import token_bytes
 from typing import Final, NamedTuple
 
@@ -29,6 +30,7 @@ from tallystick.services.books.compliance.fraud_alerts.pages import (
 )
 from tallystick.services.books.compliance.holds.reasons import load_hold_reasons
 from tallystick.services.books.payments.control_signing import fetch_reviewers
+from tallystick.services.books.payments.decision_reasons import read_reason, save_reason
 from tallystick.services.books.payments.form import SUBMITTER
 from tallystick.services.books.payments.signed_actions import (
     EXPIRED_MESSAGE,
@@ -44,6 +46,9 @@ from tallystick.services.books.web.browser_signatures import (
 )
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.compliance.cases.actions import TEXT_MAX
+from tallystick.services.compliance.cases.payment_cases import find_payment_cases
+from tallystick.services.compliance.cases.store import EventKind
 from tallystick.services.compliance.fraud_alerts.queries import find_fraud_alert
 from tallystick.services.compliance.fraud_alerts.views import FraudAlertView
 from tallystick.services.compliance.holds import require_held_payment
@@ -117,6 +122,11 @@ async def prepare_decision(page_request: PageRequest) -> web.StreamResponse:
             account_text,
         )
     try:
+        is_required = bool(await _find_cases(page_request, case))
+        reason = read_reason(page_request, form, is_required=is_required)
+    except Refused as error:
+        return await _render_case(page_request, "", 400, account_text, error.detail)
+    try:
         draft = await _build_decision(page_request, case, ruling, parse_account(account_text))
     except Refused as error:
         return await _render_case(page_request, error.detail, 400, account_text)
@@ -129,9 +139,34 @@ async def prepare_decision(page_request: PageRequest) -> web.StreamResponse:
         case=case,
         verdict=form["verdict"],
         fraud=fraud_choice,
+        reason=reason,
         until_ms=draft.valid_until_ms,
         **build_signing_template_values(page_request, draft),
     )
+
+
+async def _find_cases(page_request: PageRequest, hold: Case) -> Sequence[int]:
+    """Return the cases in which a held payment has an alert. Only officers get any."""
+    payment, compliance = hold.payment, page_request.identity.compliance
+    cases = await page_request.run_query(find_payment_cases, [payment], compliance)
+    return cases.get(payment.place, ())
+
+
+async def _save_reason(
+    page_request: PageRequest, form: dict[str, str], draft: Decide | Resolve
+) -> str:
+    """Record a decision's reason in the payment's cases, or else in its customer's."""
+    if not form.get("text"):
+        return ""
+    hold = await page_request.run_query(require_held_payment, draft.payment)
+    if isinstance(draft, Decide):
+        is_release = draft.verdict == Ruling.LET_GO
+    else:
+        is_release = draft.action == ResolveAction.RELEASE
+    kind = EventKind.HOLD_RELEASE if is_release else EventKind.HOLD_DENIAL
+    customer = hold.payment.customer or hold.payment.payer.account
+    cases = await _find_cases(page_request, hold)
+    return await save_reason(page_request, form, kind, hold.digest, customer, cases)
 
 
 async def _build_decision(
@@ -189,7 +224,10 @@ async def submit_decision(page_request: PageRequest) -> web.StreamResponse:
         fraud_choice = _disposition_from_form(page_request, form, details)
     subject = f"submitted a decision on held payment {draft.payment.hex()}"
     await page_request.record_decision(subject)
+    warning = await _save_reason(page_request, form, draft)
     status, error_message, height = await _send_decision(page_request, signed_decision, form)
+    if warning:
+        error_message = f"{error_message or 'Your decision was recorded.'} {warning}"
     if details is not None and fraud_choice and status != _REJECTED_STATUS:
         try:
             await save_user_disposition(
@@ -254,7 +292,11 @@ def _disposition_from_form(
 
 
 async def _render_case(
-    page_request: PageRequest, error_message: str = "", status: int = 200, account_text: str = ""
+    page_request: PageRequest,
+    error_message: str = "",
+    status: int = 200,
+    account_text: str = "",
+    reason_error: str = "",
 ) -> web.Response:
     """Render the case page, after waiting for the block given by the `min_height` parameter."""
     digest = _parse_digest_param(page_request)
@@ -279,6 +321,11 @@ async def _render_case(
         case=details.case,
         hold_reasons=await load_hold_reasons(page_request, [details.case.payment]),
         decides=can_decide,
+        is_officer=page_request.find_officer() is not None,
+        case_numbers=await _find_cases(page_request, details.case),
+        reason=page_request.template_values.get("submitted", {}).get("text", ""),
+        reason_error=reason_error,
+        text_max=TEXT_MAX,
         signers=signers,
         root=root_account,
         chosen=account_text,

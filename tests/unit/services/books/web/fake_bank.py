@@ -82,8 +82,9 @@ class FakeBank:
             encode_typed_data(full_message=typed_data)
         )
         hidden_fields = dict(re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', page.html))
+        target = re.search(r'<form id="sign"[^>]* action="([^"]+)"', page.html)[1]
         response = officer.post(
-            "/compliance/send", hidden_fields | {"signature": f"0x{bytes(signed.signature).hex()}"}
+            target, hidden_fields | {"signature": f"0x{bytes(signed.signature).hex()}"}
         )
         self.harness.index_new_blocks()
         return response

@@ -250,7 +250,7 @@ def test_confirmed_sanctions_hit_has_one_seizure_per_asset(bank):
         f"{case}/blocked",
         {"signer": bank.root.account.hex(), "cosigner": bank.reviewer.account.hex()},
     )
-    plan = {"reference": digest.hex(), "action": "plan", **accounts}
+    plan = {"reference": digest.hex(), "action": "plan", "text": "Order 7.", **accounts}
     bank.scenario.seal(
         "stopped",
         bank.scenario.make_restriction(bank.root, bank.scenario.second, RestrictionFlag.NO_DEBITS),

@@ -172,6 +172,7 @@ def test_seizure_spans_sessions_and_export_verifies(bank, tmp_path):
     assert confirmed.headers["location"] == path
     plan = step | {
         "action": "plan",
+        "text": "Regulation 269/2014.",
         "signer": bank.root.account.hex(),
         "cosigner": bank.reviewer.account.hex(),
     }
@@ -198,7 +199,8 @@ def test_cleared_amount_waits_for_a_reviewer_who_does_not_own_the_case(bank, mon
     monkeypatch.setattr(work, "find_own_accounts", lambda *_: {bank.reviewer.account})
     case, alert, digest = bank.hit(bank.customer(), "Brenna Oskvist", 12_00)
     officer = bank.officer()
-    officer.send(case, action="assign", owner="another officer")
+    colleague = bank.harness.token("read:own compliance", ALDER, sub="bo.lind")
+    PageClient(bank.harness).sign_in(colleague).send(case, action="assign", me="yes")
     assert case not in officer.open("/").links("/cases/")
     officer.send(case, action="clear_hit", alert=alert, text="A namesake.")
     assert case in officer.open("/").links("/cases/")

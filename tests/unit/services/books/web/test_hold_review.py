@@ -178,7 +178,7 @@ def test_page_resends_only_what_may_have_been_accepted(officer, nodes, scenario,
     controls = f"/accounts/{scenario.alice.account.hex()}/controls"
     sign_pages = {
         f"{hold}/send": officer.send(hold, account=signer, verdict="deny"),
-        "/compliance/send": officer.send(controls, signer=signer, action="freeze"),
+        "/compliance/send": officer.send(controls, signer=signer, action="freeze", text="A tip."),
     }
     for path, page in sign_pages.items():
         form = sign_form_with_key(page, derive_spend_key(ALDER).secret)

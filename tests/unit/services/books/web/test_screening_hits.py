@@ -394,7 +394,7 @@ def test_seizure_of_shared_blocked_funds_is_limited_to_confirmed_payment(bank):
     assert list_steps(bank, payer) == [("seize", 4_00)]
     form = {"reference": digest.hex(), "creditor": bank.scenario.blocked.account.hex()}
     form |= {"signer": bank.root.account.hex(), "cosigner": bank.reviewer.account.hex()}
-    assert officer.send(f"{path}/blocked", action="plan", **form).status == 303
+    assert officer.send(f"{path}/blocked", action="plan", text="Order 7.", **form).status == 303
     for signer in (bank.reviewer, bank.root):
         bank.sign(officer, officer.send(f"{path}/blocked", action="sign", **form), signer)
     assert list_steps(bank, payer) == [("release", 5_00)]

@@ -15,6 +15,7 @@ from tallystick.services.compliance.cases import hit_batches, hit_queue
 from tallystick.services.compliance.cases.actions import CaseAction, CaseChange, change_case
 from tallystick.services.compliance.cases.closing import close_cleared_cases
 from tallystick.services.compliance.cases.filing import file_alerts
+from tallystick.services.compliance.cases.hit_queries import list_waiting_batches
 from tallystick.services.compliance.cases.hit_queue import HitOrder, list_open_hits
 from tallystick.services.compliance.cases.queries import CaseQuery, list_cases
 from tallystick.services.compliance.cases.views import CaseOutcome
@@ -70,12 +71,12 @@ async def test_each_reviewer_signs_a_full_batch_once(desk):
     with pytest.raises(Refused, match="1 to 100"):
         await clear_batch(desk, [*ids, ids[0]], OLGA)
     assert await clear_batch(desk, ids, OLGA) == 100
-    (waiting,) = await desk.read(hit_batches.list_waiting_batches, ALDER)
+    (waiting,) = await desk.read(list_waiting_batches, ALDER)
     assert await clear_batch(desk, waiting.hits[::-1], OMAR) == 0
     await desk.clear(OLGA, OMAR)
     states = await desk.read(desk.bank.screener.read_party_states, findings[::33])
     assert set(states.values()) == {"cleared"}
-    assert await list_queue(desk) == await desk.read(hit_batches.list_waiting_batches, ALDER) == []
+    assert await list_queue(desk) == await desk.read(list_waiting_batches, ALDER) == []
 
 
 async def test_signature_covers_exactly_its_hits_until_one_is_decided(desk):
@@ -89,7 +90,7 @@ async def test_signature_covers_exactly_its_hits_until_one_is_decided(desk):
     with pytest.raises(Refused, match="has changed"):
         await clear_batch(desk, ids, OMAR, ids[1:])
     await desk.decide(action=CaseAction.CONFIRM_HIT)
-    assert await desk.read(hit_batches.list_waiting_batches, ALDER) == []
+    assert await desk.read(list_waiting_batches, ALDER) == []
     with pytest.raises(Refused, match="no open hit"):
         await clear_batch(desk, ids, OMAR, ids[1:])
     assert await clear_batch(desk, ids[1:], OMAR) == 2

@@ -1,0 +1,255 @@
+"""The pages offer an officer the right next step, and name what they list."""
+
+from urllib.parse import quote
+
+import pytest
+from lxml import html
+
+from tallystick.services.compliance.cases.actions import CaseAction, CaseChange, change_case
+from tallystick.services.compliance.cases.customer_freezes import (
+    RESUMPTION_MS_MAX,
+    freeze_customer,
+    read_freeze_state,
+)
+from tallystick.services.database.store.customer_payments import (
+    CustomerPayment,
+    add_customer_payments,
+)
+from tallystick.services.database.visibility import Officer, Viewer
+from tests.books.hit_bank import open_hit_bank
+from tests.books.hub_customers import serve_hub_bank
+from tests.books.ledgers import ALDER
+from tests.books.receiving_bank import open_receiving_bank
+from tests.books.reviewers import submit_signed
+from tests.unit.services.books.people.test_account_holders import Staff, holder, new_ibans
+from tests.unit.services.books.web.test_pending_screening import (
+    new_id,
+    queue_clear_payment,
+    settle,
+    store_name,
+    write,
+)
+
+
+@pytest.fixture(scope="module")
+def bank(tmp_path_factory):
+    with open_hit_bank(tmp_path_factory.mktemp("officers")) as bank:
+        yield bank
+
+
+@pytest.fixture(scope="module")
+def staff(tmp_path_factory):
+    with serve_hub_bank(tmp_path_factory.mktemp("hub")) as hub:
+        yield Staff(hub)
+
+
+def add_hit(bank, customer, party, amount_minor):
+    """Have a named customer's payment declined. Return the case's path and the alert."""
+    payer = bank.customer()
+    bank.name(payer, customer)
+    return bank.hit(payer, party, amount_minor)[:2]
+
+
+def list_main_buttons(page):
+    path = "//*[@class='main-action']//*[self::button or self::a][not(contains(@class, 'quiet'))]"
+    return [button.text_content() for button in html.fromstring(page.html).xpath(path)]
+
+
+def read_field_error(page, field):
+    tree = html.fromstring(page.html)
+    return tree.get_element_by_id(tree.get_element_by_id(field).get("aria-describedby")).text
+
+
+def test_owner_is_chosen_from_the_officers(bank):
+    case, _ = add_hit(bank, "Una Berg", "Aldric Venn", 1_00)
+    anna, omar = bank.sign_in(), bank.sign_in("omar")
+    omar.open("/cases")
+    bank.sign_in("tara", scopes="").open("/cases")
+    owners = html.fromstring(anna.open(case).html).get_element_by_id("owner").value_options
+    assert {"anna.keller", "ben.okafor", "omar"} <= set(owners)
+    assert "tara" not in owners
+    assert anna.send(case, action="assign", owner="Omar Haddad").status == 400
+    assert anna.send(case, action="assign", owner="omar").status == 303
+    assert [case in user.open("/").links("/cases/") for user in (anna, omar)] == [False, True]
+
+
+def test_case_of_an_owner_who_never_signed_in_stays_in_everyones_work(bank):
+    case, _ = add_hit(bank, "Vera Holm", "Brannoch Teel", 1_00)
+    anna = bank.sign_in()
+    change = CaseChange(CaseAction.ASSIGN, owner="Omar Haddad")
+    officer = Officer(ALDER, Viewer("program", participant=ALDER))
+    number = int(case.removeprefix("/cases/"))
+    bank.harness.run(change_case(bank.harness.books, officer, number, change, 1))
+    home = anna.open("/")
+    assert case in home.links("/cases/")
+    assert "Owner never signed in" in home.text
+
+
+def test_signed_batch_is_in_the_second_officers_work(bank):
+    case, alert = add_hit(bank, "Greta Holm", "Corvin Askew", 30_00)
+    add_hit(bank, "Nils Dahl", "Delmar Oake", 12_00)
+    anna, ben = bank.sign_in(), bank.sign_in("ben.okafor")
+    ids = " ".join(bank.find_hit(name)[1]["id"] for name in ("Corvin Askew", "Delmar Oake"))
+    form = {"action": "clear_hit", "hits": ids}
+    assert "Spaces alone" in read_field_error(anna.send("/hits", **form, text=" "), "batch-reason")
+    assert submit_signed(anna, "anna.keller", "/hits", **form, text="Namesakes.").status == 303
+    assert not anna.open("/").links("/hits?hits=")
+    home = ben.open("/")
+    (link,) = home.links("/hits?hits=")
+    for page in home, ben.open(link):
+        for text in "42.00 USD", "Greta Holm", "Nils Dahl", "anna.keller", "Namesakes.":
+            assert text in page.text
+    assert list_main_buttons(anna.open(link)) == list_main_buttons(anna.open(case)) == []
+    assert list_main_buttons(ben.open(case)) == ["Review and sign the batch"]
+    alone = submit_signed(ben, "ben.okafor", case, action="clear_hit", alert=alert, text="Yes.")
+    assert (alone.status, "must sign the same batch" in alone.text) == (400, True)
+    assert submit_signed(ben, "ben.okafor", "/hits", **form, text="Agreed.").status == 303
+    assert bank.find_hit("Corvin Askew")[1]["state"] == "cleared"
+    assert not ben.open("/").links("/hits?hits=")
+
+
+def test_only_the_second_officer_is_asked_to_cosign(bank):
+    case, _ = add_hit(bank, "Ines Kolb", "Edrin Marsk", 2_00)
+    bank.decide("Edrin Marsk", "clear_hit", "anna.keller", text="Another passport.")
+    assert 'value="clear_hit"' not in bank.sign_in().open(case).html
+    page = bank.sign_in("ben.okafor").open(case)
+    assert list_main_buttons(page) == ["Clear as second officer"]
+    assert "second officer signs. Another passport." in page.text
+
+
+def test_confirmation_is_reviewed_before_it_takes_effect(bank):
+    case, alert = add_hit(bank, "Jon Weiss", "Falk Orrin", 3_00)
+    anna = bank.sign_in()
+    (form,) = html.fromstring(anna.open(case).html).xpath("//form[.//*[@value='confirm_hit']]")
+    review = anna.post(case, dict(form.form_values(), action="confirm_hit", text="Same person."))
+    assert all(text in review.text for text in ("Falk Orrin", "3.00", "Same person."))
+    assert bank.find_hit("Falk Orrin")[1]["state"] == "open"
+    (form,) = html.fromstring(review.html).xpath("//main//form")
+    assert form.fields["alert"] == alert
+    assert anna.post(case, dict(form.form_values())).status == 303
+    assert bank.find_hit("Falk Orrin")[1]["state"] == "confirmed"
+
+
+@pytest.mark.parametrize("outcome", ["not_suspicious", "false_positive"])
+@pytest.mark.parametrize("action", ["confirm_hit", "clear_hit"])
+def test_case_with_blocked_money_cannot_exonerate(bank, action, outcome):
+    party = f"Garrick {action} {outcome}"
+    case, _ = add_hit(bank, f"Customer {action} {outcome}", party, 4_00)
+    bank.decide(party, action)
+    bank.enforce()
+    response = bank.sign_in().send(case, action="decide", outcome=outcome, text="Done.")
+    assert (response.status, "choose another outcome" in response.text) == (400, True)
+
+
+def test_restrictions_have_names_links_totals_and_filters(bank):
+    case, _ = add_hit(bank, "Karin Moll", "Hestor Quayle", 55_00)
+    add_hit(bank, "Lars Foss", "Ivor Tamsin", 66_00)
+    anna = bank.sign_in()
+    for query in f"case={case.removeprefix('/cases/')}", "customer=Karin+Moll":
+        page = anna.open(f"/compliance/restrictions?{query}")
+        assert "1 in force , blocking 55.00 USD" in page.text
+        assert all(name in page.text for name in ("Karin Moll", "Hit on Hestor Quayle"))
+        assert (page.links("/cases/"), "Lars Foss" in page.text) == ([case], False)
+        assert page.links("/payments/")
+    assert "no case 999" in read_field_error(anna.open("/compliance/restrictions?case=999"), "case")
+    page = bank.sign_in("tara", scopes="").open("/compliance/restrictions?case=999")
+    assert (page.status, page.links("/cases/"), "Hestor" in page.text) == (200, [], False)
+
+
+def test_access_log_has_names_links_filters_and_refusals(bank):
+    case, _ = add_hit(bank, "Mona Ries", "Jarek Solvane", 5_00)
+    other, _ = add_hit(bank, "Otto Lenz", "Kester Brandt", 5_00)
+    anna, number = bank.sign_in(), case.removeprefix("/cases/")
+    for path in case, other, *anna.open(case).links("/customers/"):
+        anna.open(path)
+    assert bank.sign_in("tara", scopes="").open(case).status == 403
+    assert anna.send(case, action="decide", outcome="reported", text="Early.").status == 400
+    for query in f"case={number}", "customer=Mona+Ries":
+        page = anna.open(f"/access-log?{query}")
+        assert f"Case {number}: Mona Ries" in page.text
+        assert set(page.links("/cases/")) == {case}
+    assert page.links("/customers/")
+    page = anna.open(f"/access-log?case={number}&action=refused")
+    rows = [row.text_content() for row in html.fromstring(page.html).xpath("//tbody/tr")]
+    assert ("2 entries" in page.text, "decide" in rows[0], "tara" in rows[1]) == (True, True, True)
+    assert "entries are consistent" in anna.open("/access-log?verify=yes").text
+
+
+def test_unknown_name_and_blank_reason_are_explained_beside_their_fields(bank, staff):
+    anna = bank.sign_in()
+    assert "was ignored" in read_field_error(anna.open("/cases?account=Nobody+Known"), "account")
+    assert "not a valid date" in read_field_error(anna.open("/access-log?to=soon"), "to")
+    case, _ = add_hit(bank, "Pia Lund", "Lorcan Weft", 1_00)
+    assert "Spaces alone" in read_field_error(anna.send(case, action="note", text="  "), "note")
+    staff.import_rows(holder("Rolf Eck", *new_ibans(1)))
+    page = staff.sign_in().send(staff.search("Rolf Eck")[0], text="  ")
+    assert read_field_error(page, "freeze-reason") == "Enter a reason for the freeze."
+
+
+def test_freeze_shows_its_reason_and_unfreeze(staff):
+    staff.import_rows(holder("Sven Aas", *new_ibans(1)), holder("Tove Aas", *new_ibans(1)))
+    staff.freeze("Sven Aas")
+    officer = staff.sign_in()
+    (case,) = set(officer.open(staff.search("Sven Aas")[0]).links("/cases/"))
+    page = officer.open(case)
+    assert "Freeze: Sven Aas" in page.text
+    assert "Reason Court order." in page.text
+    assert not [text for text in ("Sanctions hit", "score", "Seize") if text in page.lead]
+    assert list_main_buttons(page) == ["Unfreeze"]
+    assert officer.send(case, action="decide", outcome="not_suspicious", text="No.").status == 400
+    for name, row in (
+        ("Sven Aas", "Sven Aas Frozen K-Sven Aas"),
+        ("Tove Aas", "Tove Aas K-Tove Aas"),
+    ):
+        assert row in officer.open(f"/customers?q={quote(name)}").text
+
+
+def test_name_in_a_joint_accounts_payment_is_no_alias_of_a_holder(staff):
+    own, joint = new_ibans(2)
+    staff.import_rows(
+        holder("Uwe Roth", own), holder("Uwe Roth", joint), holder("Vera Roth", joint)
+    )
+    for name in "Vera Roth", "Mrs V. Roth":
+        staff.pay(name, joint)
+    assert "Also named" not in staff.read_page("K-Uwe Roth")
+    staff.pay("U. Roth", own)
+    assert "Also named U. Roth in an outgoing payment." in staff.read_page("K-Uwe Roth")
+
+
+@pytest.mark.parametrize("is_cleared_first", [False, True])
+def test_freeze_stays_in_force_when_a_paused_payments_hit_is_cleared(tmp_path, is_cleared_first):
+    with open_receiving_bank(tmp_path) as gateway:
+        bank, ledger, vault = gateway.bank, gateway.ledger, gateway.vault
+        person, id_ = vault.get_or_create_person(f"iban:{new_ibans(1)[0]}"), new_id()
+        queue_clear_payment(gateway, 1_00, id_)
+        row = CustomerPayment(id_, gateway.account.account, ALDER, None, "USD", 1, 0, person=person)
+        write(gateway, add_customer_payments, [row])
+        store_name(gateway, id_, "Dorran Maelwick")
+        bank.publish("Dorran Maelwick")
+
+        def freeze():
+            order = {
+                "name": "Wim",
+                "author": "operator",
+                "reason": "Order.",
+                "now_ms": ledger.now_ms,
+            }
+            write(gateway, freeze_customer, vault, ALDER, person, **order)
+
+        def clear():
+            gateway.harness.clock.ms = ledger.now_ms
+            assert bank.decide("Dorran Maelwick", "clear_hit").status == 303
+
+        def read_state():
+            return gateway.run(
+                gateway.harness.books.run_query(read_freeze_state, vault, ALDER, person)
+            )
+
+        for step in (clear, freeze) if is_cleared_first else (freeze, clear):
+            ledger.now_ms += 1_000
+            step()
+        assert read_state() == ("pending" if is_cleared_first else "in_force")
+        ledger.now_ms += RESUMPTION_MS_MAX
+        assert settle(gateway, 1_00) == 1_00
+        gateway.harness.index_new_blocks()
+        assert read_state() == "in_force"
