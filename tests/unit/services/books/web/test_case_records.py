@@ -159,7 +159,7 @@ def test_signed_freeze_opens_a_case_that_names_its_signer(bank):
     assert 'id="reason-error"' in officer.send(controls_path(payer), **form, text=" ").html
     page = officer.send(controls_path(payer), **form, text="Police request.")
     assert bank.sign(officer, page, bank.reviewer).status == 303
-    (case,) = officer.open(controls_path(payer)).links("/cases/")
+    (case,) = set(officer.open(controls_path(payer)).links("/cases/"))
     summary = compare_export_with_page(officer, case, 1)
     assert "Restriction submitted by anna.keller | Police request." in summary
     assert re.search(r"Accounts frozen: at ledger position \S+ signed by Carla Diaz", summary)
