@@ -77,4 +77,11 @@ async def resolve_customer(page_request: PageRequest, officer: Officer, text: st
     customers = await page_request.books.run_query(search_customers, officer, text.strip())
     if len(customers) > 1:
         raise bad_request_error("Several customers have this name. Enter an IBAN or account ID.")
-    return customers[0].id if customers else await resolve_account(page_request, text)
+    if customers:
+        return customers[0].id
+    try:
+        return await resolve_account(page_request, text)
+    except Refused as error:
+        if error.reason is not RejectReason.BAD_FIELD:
+            raise
+        raise bad_request_error("No customer has exactly this name or account.") from None

@@ -1,7 +1,7 @@
 """Finds the case, the payment and the customer behind each of a bank's restrictions."""
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from sqlalchemy import func, or_, select
 
@@ -9,14 +9,19 @@ from tallystick.common.errors import require_present
 from tallystick.services.compliance.alerts import AlertSource
 from tallystick.services.compliance.cases.freezes import freeze_reference
 from tallystick.services.compliance.cases.queries import build_alert_views
+from tallystick.services.compliance.cases.scopes import Scope
 from tallystick.services.compliance.cases.store import EventKind
 from tallystick.services.compliance.cases.views import AlertView
 from tallystick.services.compliance.restrictions import IndexedRestriction
-from tallystick.services.compliance.screening.hits import ID_BYTES, load_hits
+from tallystick.services.compliance.screening.hits import ANY_ACCOUNT, ID_BYTES, Hit, load_hits
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.database.tables.cases import CASE_EVENTS, CASES
+from tallystick.services.database.tables.screening import HITS
 from tallystick.services.database.visibility import Officer
+
+FREEZES_MAX: Final = 50
+"""Number of the gateway's freezes that are listed. A filter finds any other."""
 
 
 class RestrictionCase(NamedTuple):
@@ -25,6 +30,24 @@ class RestrictionCase(NamedTuple):
     number: int
     alert: AlertView | None = None
     """The alert of the blocked payment."""
+
+
+def list_gateway_freezes(
+    snapshot: ReadSnapshot, bank: int, scopes: Sequence[Scope]
+) -> tuple[int, list[tuple[Hit, int | None]]]:
+    """Return the number of freezes that the gateway applies, and the newest with their cases."""
+    connection, vault = snapshot.connection, require_present(snapshot.vault, "no vault")
+    query = select(HITS.c.id).filter_by(bank=bank, account=ANY_ACCOUNT)
+    query = query.where(HITS.c.state != "cleared", *(HITS.c.id.in_(scope.hits) for scope in scopes))
+    total = connection.scalar(query.with_only_columns(func.count(HITS.c.id))) or 0
+    ids = connection.scalars(query.order_by(HITS.c.found_ms.desc()).limit(FREEZES_MAX)).all()
+    hits = load_hits(connection, vault, bank, ids)[::-1]
+    cases = select(ALERTS.c.person, func.max(ALERTS.c.case_number)).group_by(ALERTS.c.person)
+    cases = cases.where(
+        ALERTS.c.bank + 0 == bank, ALERTS.c.person.in_({hit.person for hit in hits})
+    )
+    numbers = dict(connection.execute(cases).all())
+    return total, [(hit, numbers.get(hit.person)) for hit in hits]
 
 
 def find_restriction_cases(

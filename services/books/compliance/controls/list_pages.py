@@ -18,7 +18,10 @@ from tallystick.services.books.compliance.page_filters import (
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.services.compliance import restrictions
-from tallystick.services.compliance.cases.restriction_causes import find_restriction_cases
+from tallystick.services.compliance.cases.restriction_causes import (
+    find_restriction_cases,
+    list_gateway_freezes,
+)
 from tallystick.services.compliance.limits.incoming_findings import list_incoming_findings
 from tallystick.services.compliance.limits.reported_payments import list_reported_payments
 from tallystick.services.database.queries import limit_rows
@@ -73,7 +76,8 @@ async def show_restrictions_page(page_request: PageRequest) -> web.StreamRespons
         page = fetch_page(snapshot, viewer, query, *filters)
         total, blocked = restrictions.sum_active_restrictions(snapshot, viewer, query, *filters)
         causes = find_restriction_cases(snapshot, officer, page.lines) if officer else {}
-        return page, {"total": total, "blocked": blocked, "causes": causes}
+        frozen = list_gateway_freezes(snapshot, officer.bank, scopes) if officer else (0, [])
+        return page, {"total": total, "blocked": blocked, "causes": causes, "frozen": frozen}
 
     page, values = await page_request.run_query(read)
     await load_restriction_names(page_request, page.lines)

@@ -196,6 +196,9 @@ def test_freeze_shows_its_reason_and_unfreeze(staff):
     assert "Reason Court order." in page.text
     assert not [text for text in ("Sanctions hit", "score", "Seize") if text in page.lead]
     assert list_main_buttons(page) == ["Unfreeze"]
+    restrictions = officer.open("/compliance/restrictions?customer=Sven+Aas")
+    assert f"1 frozen at the gateway Sven Aas Case {case[7:]}" in restrictions.text
+    assert "Sven" not in officer.open("/compliance/restrictions?customer=Tove+Aas").text
     assert officer.send(case, action="decide", outcome="not_suspicious", text="No.").status == 400
     for name, row in (
         ("Sven Aas", "Sven Aas Frozen K-Sven Aas"),
