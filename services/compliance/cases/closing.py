@@ -38,6 +38,7 @@ _ROUTINE_EVENTS: Final = (
     EventKind.DEADLINE,
     EventKind.CLEAR_APPROVED,
     EventKind.HIT_CLEARED,
+    EventKind.HOLD_RELEASE,
 )
 """Any other event of an officer, such as a note, may record a suspicion that is still open."""
 

@@ -197,6 +197,11 @@ class AlertView:
     hit_state: HitState | None
     """The state of its sanctions hit, which several alerts may share."""
 
+    @property
+    def is_freeze(self) -> bool:
+        """Whether it comes from the bank's own freeze."""
+        return AlertCount(self.source, self.title, 1).is_freeze
+
 
 @dataclass(frozen=True, slots=True)
 class FreezeOrder:

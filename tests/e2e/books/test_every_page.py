@@ -348,6 +348,9 @@ def investigate(site: Site) -> None:
         user.press("Open case", "case_file")
         user.tab.check("text=Not suspicious")
         user.fill(reason="The invoices match.")
+        user.press("Close case", "case_file", 400)
+        user.sees("The customer is frozen")
+        user.tab.check("text=Keep monitoring")
         user.press("Close case", "case_file")
         user.open("/access-log", "access_log")
 

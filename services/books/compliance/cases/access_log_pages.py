@@ -2,12 +2,14 @@
 
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from aiohttp import web
 
+from tallystick.network.wire.errors import Refused
 from tallystick.services.books.api.shard_routing import ShardScope
 from tallystick.services.books.api.table_export import EXPORTS
 from tallystick.services.books.compliance.cases.filters import parse_access_query
@@ -63,9 +65,10 @@ async def show_access_log_page(page_request: PageRequest) -> web.StreamResponse:
     subjects: Mapping[str, LogSubject] = {}
     if officer:
         texts = [entry.subject for entry in page.entries]
-        subjects = await page_request.run_query(
-            lambda snapshot, _: describe_subjects(snapshot, officer, texts)
-        )
+        with suppress(Refused):  # the log stays readable while the ledger's tables are rebuilt
+            subjects = await page_request.run_query(
+                lambda snapshot, _: describe_subjects(snapshot, officer, texts)
+            )
     verification = None
     if page_request.query_parameter("verify"):
         with page_request.request.app[EXPORTS].reserve(page_request.viewer.name, 1):

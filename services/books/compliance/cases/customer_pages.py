@@ -25,7 +25,6 @@ from tallystick.services.compliance.cases.customer_queries import (
 from tallystick.services.compliance.cases.filing import file_alerts
 from tallystick.services.compliance.cases.views import OUTCOME_NAMES
 from tallystick.services.compliance.screening.freeze_scope import list_holder_ledger_accounts
-from tallystick.services.compliance.screening.hits import FREEZE_MATCH
 from tallystick.services.personal_data.authors import pseudonymize_subject
 from tallystick.services.personal_data.holdings import END_MS
 from tallystick.services.personal_data.vault import PersonId
@@ -81,7 +80,6 @@ async def _render_customer(
         signers=await list_signers(page_request) if record.accounts else (),
         typed=form or {},
         fault=error_message,
-        freeze_title=FREEZE_MATCH.list_name,
         summed_max=SUMMED_MAX,
         draw=build_flow_diagram,
         decimals=asset_decimals,
