@@ -18,9 +18,9 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import list_attempt_ids
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.compliance.cases.case_payments import describe_screening
 from tallystick.services.compliance.cases.payment_cases import find_payment_cases
 from tallystick.services.compliance.cases.pending_payments import PaymentHit, list_payment_hits
-from tallystick.services.compliance.cases.stopped_payment_queries import describe_screening
 from tallystick.services.compliance.holds import load_payments_at, load_review_decisions
 from tallystick.services.database.cursor import LedgerPosition, decode_position
 from tallystick.services.database.payment_messages import Delivery, MessageKey, MessageProgress

@@ -7,7 +7,7 @@ from typing import Final
 from tallystick.services.books.people.authorship import AUTHORSHIP
 from tallystick.services.books.people.personal_records import KINDS as OF_THE_BOOKS
 from tallystick.services.compliance.cases.retention import CASE_RECORDS
-from tallystick.services.compliance.screening.records import SCREENING_RECORDS
+from tallystick.services.compliance.stops.erasure import SCREENING_RECORDS
 from tallystick.services.database.store.customer_payments import CUSTOMER_PAYMENT_RECORDS
 from tallystick.services.iso.store.interbank_records import PASSED_RECORDS
 from tallystick.services.iso.store.personal_records import GATEWAY_RECORDS

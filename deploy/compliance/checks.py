@@ -27,9 +27,8 @@ from tallystick.services.compliance.restores.reopening import read_restored_ms
 from tallystick.services.compliance.screening.lists import count_lost_freezes
 from tallystick.services.compliance.screening.policy import Policy
 from tallystick.services.compliance.screening.signed_log import read_policy
-from tallystick.services.compliance.screening.stopped_payments import load_stopped_payments
+from tallystick.services.compliance.stops.views import count_by_phase
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.database.tables.screening import STOPPED
 from tallystick.services.database.tables.user_data import APPROVALS
 from tallystick.services.fraud.config import FraudConfig, load_config, open_books_database
 from tallystick.services.fraud.features import VERSION
@@ -180,14 +179,18 @@ class _BankChecks:
             message = f"Freezes that a restore has lost: {lost_count:,}. No payment is clear."
             advice = "Freeze these customers again, clear the hits, and then import the lists."
             yield error_finding("freezes", message, advice)
-        if refused_count := count_refused_controls(snapshot, bank).total:
+        refused = count_refused_controls(snapshot, bank)
+        if refused.conflicts:
+            message = f"Stopped payments whose money may have left twice: {refused.conflicts:,}."
+            yield error_finding("conflicts", message, "Tell your compliance officers now.")
+        if refused_count := refused.total:
             message = f"Blocks and freezes that the ledger has refused: {refused_count:,}."
             yield warning_finding("refusals", message, "Tell your compliance officers now.")
         pending_hits = find_pending_hits(snapshot, bank).values()
         outgoing = sum("open" in states.values() for states in pending_hits)
-        held = load_stopped_payments(connection, STOPPED.c.bank == bank, STOPPED.c.state == "held")
+        held = count_by_phase(connection, bank, only_incoming=True).total()
         if outgoing or held:
-            message = f"Payments that hits hold: {outgoing:,} outgoing, {len(held):,} incoming."
+            message = f"Payments that hits hold: {outgoing:,} outgoing, {held:,} incoming."
             yield warning_finding("payments", message, remedy)
         until_ms = read_restored_ms(connection) + self._genesis.parameters.max_validity_ms
         is_open = APPROVALS.c.bank == bank, APPROVALS.c.open_until_ms.between(unix_ms(), until_ms)

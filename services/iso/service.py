@@ -52,6 +52,7 @@ from tallystick.services.iso.intake.file_intake import Intake
 from tallystick.services.iso.intake.inbox import Inbox
 from tallystick.services.iso.intake.instant_intake import InstantIntake, check_answers
 from tallystick.services.iso.intake.ordered_returns import OrderedReturns
+from tallystick.services.iso.intake.undelivered_returns import UndeliveredReturns
 from tallystick.services.iso.intake.validation import FileValidator
 from tallystick.services.iso.ledger_access import (
     build_ledger_components,
@@ -218,7 +219,14 @@ async def _assemble_gateway(
         await _start_message_search(config, reporter, vault, interbank),
         MessageIndexer(database, vault),
         level,
-        OrderedReturns(reporter, vault, intake, worker.wake, unix_ms),
+        OrderedReturns(
+            reporter,
+            vault,
+            intake.validator,
+            inquiries.ledger.refusals.cancel,
+            worker.wake,
+            unix_ms,
+        ),
         outbox,
         Lease(database, "iso") if _is_shared(database) else None,
         PeerBacklog(books, vault, routing, metrics),
@@ -333,6 +341,9 @@ async def _start_intakes(
     account = ledger.wallet.account if _is_shared(database) else None
     validator = FileValidator(processor.should_accept_early)
     validator.file_checks.append(ledger.transactions.find_undeclared)
+    reporter = inquiries.reporter
+    undelivered = UndeliveredReturns(reporter.books, offers.vault, reporter.bank, ledger.before)
+    validator.file_checks.append(undelivered.find_refusal)
     if config.instant:
         validator.file_checks.append(check_answers)
     if config.structured_addresses:

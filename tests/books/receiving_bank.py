@@ -18,14 +18,14 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Attest, NewRole, Subject
 from tallystick.network.wire.transactions.controls import POSSIBLE_MATCH, Assessment, LimitSet
 from tallystick.services.compliance.screening.requests import add_requests
+from tallystick.services.compliance.stops.facts import CONTROL_VALID_MS
 from tallystick.services.database.tables.gateway import GATEWAY
 from tallystick.services.database.time_zones import UTC
-from tallystick.services.fraud.screening.enforcement import VALID_MS
 from tallystick.services.iso.delivery.inbound_delivery import InboundDelivery
 from tallystick.services.iso.delivery.lost_messages import LostMessages
 from tallystick.services.iso.delivery.outbox import Outbox
-from tallystick.services.iso.intake.file_intake import Intake
 from tallystick.services.iso.intake.ordered_returns import OrderedReturns
+from tallystick.services.iso.intake.validation import FileValidator
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, MessageAcknowledgement
 from tallystick.services.iso.messages.message_ids import get_uetr
 from tallystick.services.iso.payment.routing import DirectoryRouter
@@ -106,8 +106,13 @@ class ReceivingBank:
         self.search = LostMessages(books, self.vault, None, ALDER, 5, (), clock)
         stored = StoredMessages(self.vault, ALDER, self.account.account)
         self.reporter = Reporter(books, ALDER, WRITER, UTC, stored)
-        intake = Intake(self.database, self.vault, clock, UTC)
-        self.returns = OrderedReturns(self.reporter, self.vault, intake, lambda: None, clock)
+        self.returns = OrderedReturns(
+            self.reporter, self.vault, FileValidator(), self._cancel, lambda: None, clock
+        )
+
+    async def _cancel(self, id_: bytes) -> None:
+        """Use up an id with a marker, as the gateway's `RefusalRecorder` does."""
+        self.ledger.seal(self.ledger.make_transfer(self.account, self.account, 1, payment_id=id_))
 
     def announce(self, debtor: str, payee: AccountHolder | None = None, edit=str) -> Incoming:
         """Receive the message of a payment that has not been submitted yet."""
@@ -181,7 +186,7 @@ class ReceivingBank:
 
     def pass_block_deadline(self) -> None:
         """A restarted service releases nothing while a block that it sent can still be ordered."""
-        self.ledger.now_ms += VALID_MS
+        self.ledger.now_ms += CONTROL_VALID_MS
         self.ledger.seal()
 
     def fund_return(self) -> None:
@@ -193,15 +198,15 @@ class ReceivingBank:
         kind = "credited" if incoming.is_for_customer else "received"
         return (self.folder / kind / f"{incoming.id.hex()}-{BIRCH}.xml").exists()
 
-    def read_return(self, incoming: Incoming):
+    def read_return(self, incoming: Incoming, attempt: int = 1):
         """Return the pacs.004 that the gateway has stored for a payment, or None."""
-        key = derive_payment_id("pacs.004", incoming.uetr)
+        key = derive_payment_id("pacs.004", incoming.uetr, attempt)
         row = self.run(self.database.read(message_store.find_messages, [key])).get(key)
         return row and decrypt_messages(self.vault, [(row.people, row.sealed)])[0]
 
-    def pay_return(self, incoming: Incoming) -> bool:
+    def pay_return(self, incoming: Incoming, attempt: int = 1) -> bool:
         """Submit the return as the gateway would, and return whether it settled."""
-        id_ = derive_payment_id("pacs.004", incoming.uetr)
+        id_ = derive_payment_id("pacs.004", incoming.uetr, attempt)
         raw = self.ledger.make_transfer(self.account, self.birch, AMOUNT_MINOR, payment_id=id_)
         return self.ledger.seal(raw)[0].status == Status.SETTLED
 

@@ -8,9 +8,10 @@ from sqlalchemy import Connection
 
 from tallystick import LocalSigner
 from tallystick.services.compliance.screening import signed_log
-from tallystick.services.compliance.screening.hits import clear_hit, load_hits
+from tallystick.services.compliance.screening.hits import load_hits
 from tallystick.services.compliance.screening.policy import Change, Settings
 from tallystick.services.compliance.screening.releases import build_clearance
+from tallystick.services.compliance.stops.orders import clear_hit
 from tallystick.services.fraud.screening.log_setup import update_log
 from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.core.screening_statements import compute_statement_digest

@@ -196,7 +196,6 @@ BOOKS_API = {
     "GET /v1/accounts/{account}/customer": allow(OWN_BANK | SUPERVISORS),
     # The account did not receive the payment at this position.
     "GET /v1/accounts/{account}/returns/{place}": allow(OWNERS, 404),
-    "GET /v1/accounts/{account}/withdrawals/{place}": allow(OWN_BANK | SUPERVISORS, 404),
     **for_routes(HIDDEN_FROM_STRANGERS, "GET /v1/payments/{place}", "GET /v1/receipts/{place}"),
     "GET /v1/accounts/{account}/statement/proven": allow(OWN_BANK | SUPERVISORS, 404),
     "PUT /v1/accounts/{account}/proofs": allow(OWN_BANK | SUPERVISORS),

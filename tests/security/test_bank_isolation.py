@@ -75,7 +75,6 @@ NEVER_SUCCEEDS = {
         "GET /sign-in/back",
         "GET /sign-in/with/{name}",
         "GET /v1/accounts/{account}/statement/proven",
-        "GET /v1/accounts/{account}/withdrawals/{place}",
         "GET /v1/approval-batches/{batch}",
         "GET /v1/approvals/{approval}",
         "GET /v1/case-exports/{table}",

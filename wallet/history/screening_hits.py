@@ -67,7 +67,7 @@ class StoppedPayment(Struct, frozen=True):
     exponent: int
     amount_minor: str
     state: str
-    """`stopped`, `held`, `released`, `returning`, `return_due`, `return_sent` or `returned`."""
+    """`stopped`, `held`, `released`, `returning`, `return_sent` or `returned`."""
     status: str
     outstanding: str | None
     """What the ledger has not done yet, and why. It keeps the case open unless it is waived."""

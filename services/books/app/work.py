@@ -11,6 +11,7 @@ from sqlalchemy import exists, func, or_, select
 
 from tallystick.services.books.payments.approval_pages import describe_approvals
 from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.compliance.cases.case_payments import find_cases_to_cosign
 from tallystick.services.compliance.cases.hit_batches import BatchDetails, describe_waiting_batches
 from tallystick.services.compliance.cases.hit_queries import list_waiting_batches
 from tallystick.services.compliance.cases.officers import HAS_KNOWN_OWNER, is_reviewer
@@ -38,7 +39,7 @@ from tallystick.services.database.queries.versions import in_force_condition
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.database.tables.cases import CASES
-from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
+from tallystick.services.database.tables.screening import BLOCKED, HITS
 from tallystick.services.database.visibility import ComplianceDetail, get_user_name
 
 LISTED_MAX: Final = 5
@@ -166,11 +167,12 @@ class _WorkFinder:
             alerts.bank + 0 == bank,
             alerts.case_number == cases.number,
         )
-        for table, column in ((HITS, "person"), (STOPPED, "digest")):
-            approver = table.c.first_approver
-            query = open_cases.where(table.c.bank + 0 == bank, table.c[column] == alerts[column])
-            query = query.where(approver.is_not(None), approver.not_in(self._pseudonyms))
-            yield from snapshot.connection.scalars(query)
+        query = open_cases.where(HITS.c.bank + 0 == bank, HITS.c.person == alerts.person)
+        approver = HITS.c.first_approver
+        yield from snapshot.connection.scalars(
+            query.where(approver.is_not(None), approver.not_in(self._pseudonyms))
+        )
+        yield from find_cases_to_cosign(snapshot, bank, self._pseudonyms)
         blocks = snapshot.tables.controls.restrictions
         query = open_cases.where(
             BLOCKED.c.digest == alerts.digest,

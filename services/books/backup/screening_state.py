@@ -28,6 +28,7 @@ from tallystick.services.compliance.screening.lists import (
 )
 from tallystick.services.compliance.screening.policy import Policy
 from tallystick.services.compliance.screening.signed_log import read_policy
+from tallystick.services.compliance.stops import store as stops
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.database.tables.screening import (
     BLOCKED,
@@ -37,7 +38,7 @@ from tallystick.services.database.tables.screening import (
     STOPPED,
 )
 from tallystick.services.personal_data.vault import Vault
-from tallystick.services.sql.batches import batched, find_present
+from tallystick.services.sql.batches import batched
 from tallystick.services.sql.row_spool import RowSpool
 
 _Rows = Iterable[Mapping[str, Any]]
@@ -90,12 +91,13 @@ def read_lists_and_hits(connection: Connection) -> ScreeningState:
         .filter_by(source=AlertSource.SANCTIONS.value)
         .order_by(ALERTS.c.number)
     )
+    has_stops = inspect(connection).has_table(STOPPED.name)
     return ScreeningState(
         tuple(lists),
         fetch_table(HITS),
         fetch_table(BLOCKED),
         RowSpool(connection, alerts_query),
-        fetch_table(STOPPED),
+        RowSpool(connection, stops.select_for_restore(connection)) if has_stops else (),
         fetch_table(LOG),
     )
 
@@ -130,7 +132,8 @@ def merge_screening_state(
     _keep_account_stops(connection, old_state.hits)
     _keep_later_logs(connection, old_state.log)
     reopened_count = _reopen_later_hits(connection, vault, old_state)
-    _replace_stopped_payments(connection, old_state.stopped)
+    for batch in batched(old_state.stopped):
+        stops.merge_payments(connection, batch)
     reopen_decisions(connection, vault, unix_ms())
     return PreservedScreening(
         list_count, hit_count, bool(list_versions(connection)), reopened_count
@@ -169,9 +172,7 @@ def _reopen_later_hits(connection: Connection, vault: Vault, old_state: Screenin
     hits = ({**hit, **reset_fields} for hit in _omit_erased_rows(vault, old_state.hits))
     added_count = _insert_missing_rows(connection, HITS, ("id",), hits)
     for batch in batched(old_state.blocked):
-        hit_ids = find_present(connection, HITS.c.id, (row["hit"] for row in batch))
-        blocked_rows = [row for row in batch if row["hit"] in hit_ids]
-        _insert_missing_rows(connection, BLOCKED, ("digest", "hit"), blocked_rows)
+        stops.merge_links(connection, batch)
     _insert_missing_rows(connection, ALERTS, ("key",), _omit_erased_rows(vault, old_state.alerts))
     return added_count
 
@@ -180,17 +181,6 @@ def _omit_erased_rows(vault: Vault, rows: _Rows) -> Iterator[Mapping[str, Any]]:
     for batch in batched(rows):
         unerased_people = vault.filter_not_erased(row["person"] for row in batch)
         yield from (row for row in batch if row["person"] in unerased_people)
-
-
-def _replace_stopped_payments(connection: Connection, rows: _Rows) -> None:
-    """Keep each stopped payment's later state, unless the restored store has none of its hits."""
-    is_final = STOPPED.c.state.concat("").in_(("released", "returned"))  # not by its index
-    for batch in batched(rows):
-        digests = find_present(connection, BLOCKED.c.digest, (row["digest"] for row in batch))
-        digests -= find_present(connection, STOPPED.c.digest, digests, is_final)
-        if digests:
-            connection.execute(delete(STOPPED).where(STOPPED.c.digest.in_(digests)))
-            connection.execute(insert(STOPPED), [row for row in batch if row["digest"] in digests])
 
 
 def _insert_missing_rows(

@@ -13,7 +13,7 @@ from sqlalchemy import Connection, Row, select
 
 from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.text_checks import plain
-from tallystick.services.compliance.cases import hit_decisions, payment_decisions
+from tallystick.services.compliance.cases import case_payments, hit_decisions
 from tallystick.services.compliance.cases.blocked_amount_queries import list_case_blocked_amounts
 from tallystick.services.compliance.cases.closing import was_closed_by_service
 from tallystick.services.compliance.cases.customer_queries import (
@@ -199,14 +199,12 @@ async def change_case(
     if no_freeze_reason or event.kind in (EventKind.HIT_CLEARED, *_PAYMENT_EVENTS.values()):
         hit_decisions.require_named_officer(await books.load_banks(), officer)
     accounts = await books.run_query(_read_case_accounts, key)
-    payment, is_hub_customer = None, False
+    is_hub_customer = False
     if event.kind is EventKind.DECIDED:
         if change.outcome in EXONERATING_OUTCOMES:
             await books.run_query(_require_nothing_withheld, officer, number, change.outcome)
         await books.run_query(hit_decisions.require_freezes_applied, vault, key)
-        await books.run_query(payment_decisions.require_payments_enforced, key)
-    elif change.action in _PAYMENT_EVENTS:
-        payment = await books.run_query(payment_decisions.read_alert_payment, key, event.alert)
+        await books.run_query(case_payments.require_payments_enforced, key)
     elif event.kind is EventKind.HIT_CONFIRMED:
         query = hit_decisions.is_alert_on_hub_customer
         is_hub_customer = await books.run_query(query, vault, key, event.alert)
@@ -218,8 +216,9 @@ async def change_case(
         if event.kind is EventKind.DECIDED:
             _require_no_new_alert(connection, key, change.version)
             hit_decisions.require_hits_decided(connection, vault, key, CaseOutcome(event.value))
-        elif payment is not None:
-            events = [payment_decisions.decide_payment(connection, payment, event, *signed)]
+        elif change.action in _PAYMENT_EVENTS:
+            snapshot = books.open_snapshot(connection)
+            events = [case_payments.decide_payment(snapshot, key, event, *signed)]
         elif event.alert:
             hit = hit_decisions.require_alert_hit(connection, vault, key, event.alert)
             decision = connection, key.bank, hit, event

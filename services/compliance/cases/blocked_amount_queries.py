@@ -14,10 +14,8 @@ from sqlalchemy import select
 
 from tallystick.common.errors import require_present
 from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
-from tallystick.network.proofs.governance_records import ISSUER
 from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire.digest import ZERO
-from tallystick.services.compliance.cases.payment_enforcement import read_enforcements
 from tallystick.services.compliance.cases.views import CaseFile
 from tallystick.services.compliance.holds import load_legs_at
 from tallystick.services.compliance.restrictions import (
@@ -27,9 +25,10 @@ from tallystick.services.compliance.restrictions import (
     list_active_restrictions,
 )
 from tallystick.services.compliance.screening.hits import HitState, NextStep, has_bank
-from tallystick.services.compliance.screening.stopped_payments import load_stopped_payments
+from tallystick.services.compliance.stops.decisions import Phase, can_plan_seizure
+from tallystick.services.compliance.stops.facts import read_stops
+from tallystick.services.compliance.stops.store import load_by_digest
 from tallystick.services.database.queries.bank_accounts import (
-    get_role_holders,
     list_pooled_accounts,
 )
 from tallystick.services.database.queries.filters import LIMIT_MAX
@@ -40,11 +39,10 @@ from tallystick.services.database.queries.restriction_lookup import (
 from tallystick.services.database.queries.versions import ControlQuery
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.ledger import id_suffix
-from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
+from tallystick.services.database.tables.screening import BLOCKED, HITS
 from tallystick.services.database.view_models import Asset
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.sql.batches import batched
-from tallystick.wallet.core.reserve_steps import STEP_VALID_FOR_MS
 
 _STEPS: Final[dict[HitState, NextStep]] = {
     "confirmed": "seize",
@@ -106,8 +104,8 @@ def build_blocked_amounts(
             claims = _load_claims(snapshot, viewer, restriction)
             if claims or _is_ledger_block(restriction):
                 amount = _assign_to_hit(restriction, claims)
-                if amount.step == "seize" and _may_be_redeemed(snapshot, restriction):
-                    amount = replace(amount, step="wait")
+                if amount.step == "seize":
+                    amount = replace(amount, step=find_stop_step(snapshot, amount))
                 amounts.append(amount)
     # A release frees every asset under the reference, so it waits for all of them.
     undecided_keys = {amount.key for amount in amounts if amount.step != "release"}
@@ -124,18 +122,20 @@ def list_case_blocked_amounts(
 ) -> list[BlockedAmount]:
     """Return the amounts that the hits of a case still block.
 
-    The fraud service itself lifts the block of an incoming payment that is released or returned.
+    This omits those that the services are releasing or returning without a reviewer.
     """
     hit_ids = {hit.id for hit in case.hits}
-    states = {payment.reference: payment.state for payment in case.stopped_payments}
-    returns = "returning", "return_due", "return_sent"
-    lifted_steps = ("held", "release"), *((state, "seize") for state in returns)
+    leaving = {
+        payment.reference
+        for payment in case.stopped_payments
+        if payment.phase in (Phase.RETURNING, Phase.RETURN_NEEDS_FUNDS)
+        or (payment.phase is Phase.RELEASING and payment.is_in_progress)
+    }
     return [
         amount
         for account in case.hit_accounts
         for amount in list_candidate_amounts(snapshot, viewer, account, hit_ids)
-        if amount.hit in hit_ids
-        and (states.get(amount.restriction.reference.hex()), amount.step) not in lifted_steps
+        if amount.hit in hit_ids and amount.restriction.reference.hex() not in leaving
     ]
 
 
@@ -156,22 +156,20 @@ def list_candidate_amounts(
     )
 
 
-def _may_be_redeemed(snapshot: ReadSnapshot, restriction: IndexedRestriction) -> bool:
-    """Return whether a block is for a withdrawal whose `Redeem` has settled or can still settle.
+def find_stop_step(snapshot: ReadSnapshot, amount: BlockedAmount) -> NextStep:
+    """Return what reviewers may do with an amount of a confirmed hit, given its payment's phase.
 
-    Withdrawals share one balance, so its seizure would take the money of another.
+    A customer's attempts to pay share one block, so only its claims decide about that.
     """
-    bank, account = restriction.participant, restriction.accounts[0]
-    if account != get_role_holders(snapshot, bank).get(ISSUER):
-        return False
-    if account in list_pooled_accounts(snapshot, bank) or _is_ledger_block(restriction):
-        return False
-    if snapshot.as_of.time_ms <= restriction.time_ms + STEP_VALID_FOR_MS:
-        return True
-    is_payment = STOPPED.c.digest == restriction.reference, STOPPED.c.account == account
-    payments = load_stopped_payments(snapshot.connection, *is_payment)
-    enforcements = read_enforcements(snapshot, payments)
-    return not enforcements or any(enforcement.is_redeemed for enforcement in enforcements)
+    bank, reference = amount.restriction.participant, amount.restriction.reference
+    for stop in read_stops(snapshot, load_by_digest(snapshot.connection, bank, [reference])):
+        payment = stop.payment
+        is_own_block = (payment.account, payment.asset) == (amount.account, amount.asset.code)
+        if is_own_block and (payment.is_incoming or stop.facts.is_pooled):
+            if stop.phase is Phase.NEEDS_LIFT:
+                return "release"
+            return "seize" if can_plan_seizure(stop.facts) else "wait"
+    return "seize"
 
 
 def _is_ledger_block(restriction: IndexedRestriction) -> bool:

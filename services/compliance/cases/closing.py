@@ -10,22 +10,19 @@ from sqlalchemy import Connection, Row, select, update
 
 from tallystick.services.compliance.alerts import alert_id
 from tallystick.services.compliance.cases.blocked_amount_queries import list_candidate_amounts
+from tallystick.services.compliance.cases.case_payments import describe_in_case, read_case_stops
 from tallystick.services.compliance.cases.hit_decisions import load_case_hits
 from tallystick.services.compliance.cases.hit_queries import find_open_alerts
-from tallystick.services.compliance.cases.payment_enforcement import read_enforcements
 from tallystick.services.compliance.cases.queries import require_case
 from tallystick.services.compliance.cases.store import CaseKey, EventKind, NewEvent, append_event
 from tallystick.services.compliance.cases.views import CaseOutcome
 from tallystick.services.compliance.screening.hits import load_hits
-from tallystick.services.compliance.screening.stopped_payments import (
-    FINAL_STATES,
-    load_stopped_payments,
-)
+from tallystick.services.compliance.stops.decisions import FINISHED_PHASES
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.database.tables.cases import CASE_EVENTS
-from tallystick.services.database.tables.screening import HITS, STOPPED
+from tallystick.services.database.tables.screening import HITS
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.personal_data.vault import Vault
 
@@ -93,8 +90,7 @@ def _assess_case(snapshot: ReadSnapshot, vault: Vault, key: CaseKey) -> _Readine
     connection = snapshot.connection
     case_alerts = select(ALERTS).filter_by(bank=key.bank, case_number=key.number)
     alerts, hits = connection.execute(case_alerts).all(), load_case_hits(connection, vault, key)
-    digests = case_alerts.with_only_columns(ALERTS.c.digest)
-    payments = load_stopped_payments(connection, STOPPED.c.digest.in_(digests))
+    stops = read_case_stops(snapshot, key).values()
     officer_events = select(CASE_EVENTS.c.kind).where(
         key.events(), CASE_EVENTS.c.author.is_not(None)
     )
@@ -102,14 +98,14 @@ def _assess_case(snapshot: ReadSnapshot, vault: Vault, key: CaseKey) -> _Readine
         any(alert_id(alert.key) not in hits for alert in alerts)
         or any(hit.state != "cleared" or not hit.is_list_match for hit in hits.values())
         or any(kind not in _ROUTINE_EVENTS for kind in connection.scalars(officer_events).all())
-        or any(payment.is_manual for payment in payments)
+        or any(stop.facts.is_manual for stop in stops)
     ):
         return _Readiness.NEEDS_OFFICER
     viewer = Viewer("screening", participant=key.bank)
     accounts = {alert.account for alert in alerts if alert.account}
     hit_ids = {hit.id.hex() for hit in hits.values()}
     if (
-        any(payment.state not in FINAL_STATES for payment in payments)
+        any(stop.phase not in FINISHED_PHASES for stop in stops)
         or any(hit.freeze_state for hit in hits.values())
         or any(
             amount.hit in hit_ids
@@ -118,7 +114,7 @@ def _assess_case(snapshot: ReadSnapshot, vault: Vault, key: CaseKey) -> _Readine
         )
     ):
         return _Readiness.AWAITS_MONEY
-    if any(item.has_freeze_instead for item in read_enforcements(snapshot, payments)):
+    if any(describe_in_case(snapshot, stop).outstanding for stop in stops):
         return _Readiness.NEEDS_OFFICER
     return _Readiness.READY
 

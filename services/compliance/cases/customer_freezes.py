@@ -26,7 +26,8 @@ from tallystick.services.compliance.cases.freezes import (
 from tallystick.services.compliance.screening import hits
 from tallystick.services.compliance.screening.freeze_scope import find_freeze_subjects
 from tallystick.services.compliance.screening.requests import list_gateway_accounts
-from tallystick.services.compliance.screening.stopped_payments import find_ordered_returns
+from tallystick.services.compliance.stops.gates import find_ordered_returns
+from tallystick.services.compliance.stops.orders import confirm_hit
 from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.database.queries.periods import get_block_time_ms
@@ -98,12 +99,12 @@ def freeze_customer(
     for hit in hits.load_hits_for_people(connection, vault, bank, ids):
         if hit.state != "cleared" and hit.party.identifiers == marks:
             if hit.state == "confirmed" and marks[0].startswith(CUSTOMER):
-                hits.confirm_hit(connection, bank, hit.id.hex(), now_ms)  # for new ledger accounts
+                confirm_hit(connection, bank, hit.id.hex(), now_ms)  # for new ledger accounts
             return hit.id
     party = hits.ScreenedParty(name, hits.FROZEN_CUSTOMER, marks[0], marks)
     hit = hits.add_hit(connection, vault, bank, party, [hits.FREEZE_MATCH], now_ms)
     key, title = hit.id.hex(), hits.FREEZE_MATCH.list_name
-    hits.confirm_hit(connection, bank, key, now_ms)
+    confirm_hit(connection, bank, key, now_ms)
     details = alerts.AlertDetails((reason,), party.facts, party.display_name, key, author=author)
     alert = alerts.NewAlert(
         alerts.AlertSource.SANCTIONS,

@@ -16,21 +16,20 @@ from tallystick.services.compliance.screening.hits import (
     ANY_ACCOUNT,
     FROZEN_CUSTOMER,
     Hit,
-    clear_hit,
-    confirm_hit,
     load_hits,
     record_first_approval,
     update_hit,
 )
 from tallystick.services.compliance.screening.releases import (
     build_clearance,
-    revoke_hit_releases,
+    revoke_clearance,
 )
 from tallystick.services.compliance.screening.signed_log import (
     add_signature,
     name_signer,
     read_policy,
 )
+from tallystick.services.compliance.stops.orders import clear_hit, confirm_hit
 from tallystick.services.database.queries.rejection_advice import describe_reason_code
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.alerts import ALERTS
@@ -91,7 +90,7 @@ def apply_confirmation(
     confirm_hit(connection, bank, hit.id.hex(), event.time_ms, freeze=should_freeze)
     if is_listed_customer:
         update_hit(connection, hit.id, account=ANY_ACCOUNT if should_freeze else None)
-    revoke_hit_releases(connection, bank, hit)
+    revoke_clearance(connection, bank, hit)
     if should_freeze:
         return [event]
     return [event, replace(event, kind=EventKind.FREEZE_DECLINED, text=no_freeze_reason)]

@@ -21,13 +21,13 @@ from tallystick.services.compliance.screening.hits import (
     BlockedPayment,
     Hit,
     ScreenedParty,
-    add_blocked_payment,
     load_hits,
 )
 from tallystick.services.compliance.screening.requests import (
     attempt_request_key,
     outgoing_request_key,
 )
+from tallystick.services.compliance.stops.store import link_hit
 from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.database.tables.screening import BLOCKED, HITS
 from tallystick.services.personal_data.vault import Vault
@@ -119,7 +119,7 @@ def report_unpaid_payments(
     lock_access_log_head(connection, bank)
     for hit_id, id_ in find_unreported_hits(connection, payer, ids):
         attempt = BlockedPayment(attempt_request_key(payer, id_), payer, id_, "", 0, now_ms)
-        add_blocked_payment(connection, hit_id, attempt)
+        link_hit(connection, hit_id, attempt)
         remark = UNPAID_REASON.format(id_.hex())
         for hit in load_hits(connection, vault, bank, [hit_id]):  # unless it is erased
             party = hit.party

@@ -24,6 +24,7 @@ from tallystick.services.compliance.alerts import (
     alert_id,
     decrypt_alert_details,
 )
+from tallystick.services.compliance.cases.case_payments import build_payment_views
 from tallystick.services.compliance.cases.hit_queries import build_hit_views, list_hit_references
 from tallystick.services.compliance.cases.ledger_events import list_ledger_events
 from tallystick.services.compliance.cases.money_flow import compute_money_flow
@@ -31,7 +32,6 @@ from tallystick.services.compliance.cases.related_cases import (
     select_customer_cases,
     select_subject_cases,
 )
-from tallystick.services.compliance.cases.stopped_payment_queries import build_payment_views
 from tallystick.services.compliance.cases.store import (
     HOLD_DECISIONS,
     CaseKey,

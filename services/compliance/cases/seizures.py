@@ -25,6 +25,7 @@ from tallystick.network.wire.transactions import Seize
 from tallystick.services.compliance.cases.actions import require_text
 from tallystick.services.compliance.cases.blocked_amount_queries import (
     BlockedAmount,
+    find_stop_step,
     list_blocked_amounts,
 )
 from tallystick.services.compliance.cases.queries import require_case
@@ -110,6 +111,8 @@ async def plan_seizure(
     def write_event(connection: Connection) -> None:
         lock_access_log_head(connection, key.bank)
         require_case(connection, key)
+        if find_stop_step(books.open_snapshot(connection), blocked) != "seize":
+            raise bad_field_error("The amount cannot be seized now. Its case says why.")
         event = NewEvent(EventKind.SEIZURE, now_ms, author, encoded_plan, text=text)
         append_event(connection, books.keys, key, event)
 

@@ -20,10 +20,11 @@ from tallystick.services.compliance.screening.policy import (
     format_marks,
     get_subject,
 )
-from tallystick.services.compliance.screening.stopped_payments import load_stopped_payments
+from tallystick.services.compliance.stops.facts import read_stops
+from tallystick.services.compliance.stops.signatures import PAYMENT_ACTIONS, build_payment_release
+from tallystick.services.compliance.stops.store import load_by_digest
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.store import access_log
-from tallystick.services.database.tables.screening import STOPPED
 from tallystick.services.database.visibility import Officer
 from tallystick.services.personal_data.authors import pseudonymize_subject
 
@@ -53,9 +54,9 @@ def list_case_statements(snapshot: ReadSnapshot, bank: int, case: CaseFile) -> l
     hits = load_hits(connection, vault, bank, [bytes.fromhex(hit.id) for hit in case.hits])
     digests = [bytes.fromhex(payment.reference) for payment in case.stopped_payments]
     changes = [releases.build_clearance(hit) for hit in hits] + [
-        releases.build_payment_release(action, payment)
-        for payment in load_stopped_payments(connection, STOPPED.c.digest.in_(digests))
-        for action in releases.PAYMENT_ACTIONS
+        build_payment_release(action, stop.payment, stop.return_id)
+        for stop in read_stops(snapshot, load_by_digest(connection, bank, digests))
+        for action in PAYMENT_ACTIONS
     ]
     return list(map(policy.build_statement, changes))
 

@@ -4,8 +4,7 @@ Officers decide them like any other hit, so the amount is blocked, and is then r
 """
 
 from dataclasses import replace
-from hashlib import sha256
-from typing import Final, NamedTuple
+from typing import Final
 
 from sqlalchemy import Connection, update
 
@@ -19,8 +18,9 @@ from tallystick.services.compliance.alerts import (
 )
 from tallystick.services.compliance.cases.match_alerts import describe_matches
 from tallystick.services.compliance.screening import hits
+from tallystick.services.compliance.screening.credit_legs import Credit, HoldCause, derive_hit_id
 from tallystick.services.compliance.screening.requests import inbound_message_key
-from tallystick.services.compliance.screening.stopped_payments import stop_payment
+from tallystick.services.compliance.stops.orders import stop_payment
 from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.personal_data.vault import Vault
@@ -31,29 +31,6 @@ UNAPPLIED: Final = "unapplied credit"
 NO_MESSAGE_REASON: Final = (
     "No ISO 20022 message fits this credit, so its debtor was not screened. Ask the payer's bank."
 )
-
-
-class HoldCause(NamedTuple):
-    """Why a credit is held."""
-
-    tag: str
-    """Hashed into the ids of hits and alerts, so it never changes."""
-    title: str
-
-
-NO_MESSAGE: Final = HoldCause(tag="Credit without a message", title="Credit without a message")
-LOST_DECISION: Final = HoldCause(
-    tag="Decision lost in a restore", title="Decision lost in a restore"
-)
-
-
-class Credit(NamedTuple):
-    """What one of a bank's accounts has received in one payment and asset."""
-
-    bank: int
-    position: int
-    payer: bytes
-    blocked: hits.BlockedPayment
 
 
 def hold_credit(
@@ -69,8 +46,7 @@ def hold_credit(
     if not hits.load_hits(connection, vault, bank, [hit_id]):
         party = hits.ScreenedParty(name, UNAPPLIED)
         hits.add_hit(connection, vault, bank, party, (), now_ms, hit_id)
-        hits.add_blocked_payment(connection, hit_id, blocked)
-        stop_payment(connection, bank, blocked, payer)
+        stop_payment(connection, bank, hit_id, blocked, payer)
         request = update(REQUESTS).filter_by(key=inbound_message_key(payer, blocked.payment))
         change_rows(connection, Topic.REQUESTS, request.values(is_screened=False, is_clear=None))
         payment = blocked.payer, AlertSide.INCOMING, position, blocked.digest
@@ -81,11 +57,6 @@ def hold_credit(
 def build_alert_key(cause: HoldCause, digest: bytes) -> str:
     """Return the idempotency key of a credit's alert."""
     return f"{cause.tag} {digest.hex()}"
-
-
-def derive_hit_id(cause: HoldCause, digest: bytes) -> bytes:
-    """Return the id of a credit's hit. It freezes no account, so it never reaches the ledger."""
-    return sha256(cause.tag.encode() + digest).digest()[: hits.ID_BYTES]
 
 
 def raise_hit_alert(

@@ -16,7 +16,8 @@ from tallystick.services.compliance.screening.hits import (
     ScreenedParty,
 )
 from tallystick.services.compliance.screening.lists import ListVersion
-from tallystick.services.compliance.screening.stopped_payments import PaymentState
+from tallystick.services.compliance.stops.decisions import Phase
+from tallystick.services.compliance.stops.views import PaymentState
 from tallystick.services.database.cursor import LedgerPosition
 from tallystick.services.database.payment_messages import MessageParty
 from tallystick.services.database.queries.customer_names import NamedCustomer
@@ -278,6 +279,8 @@ class StoppedPaymentView:
     account: bytes
     asset: Asset
     amount_minor: int
+    blocked_minor: int
+    phase: Phase
     state: PaymentState
     status: str
     outstanding: str
@@ -285,6 +288,7 @@ class StoppedPaymentView:
     is_in_progress: bool
     """Whether `outstanding` needs only time."""
     is_waived: bool
+    can_waive: bool
     can_return: bool
     approved_action: str | None
     """The action (`return` or `waive`) that `first_approver` approved, pending a second officer."""

@@ -9,11 +9,11 @@ from typing import Final
 
 from sqlalchemy import Connection, case, select, tuple_, update
 
-from tallystick.services.compliance.cases.unlisted_hits import (
+from tallystick.services.compliance.cases.unlisted_hits import raise_hit_alert
+from tallystick.services.compliance.screening.credit_legs import (
     LOST_DECISION,
     NO_MESSAGE,
     derive_hit_id,
-    raise_hit_alert,
 )
 from tallystick.services.compliance.screening.hits import (
     ANY_ACCOUNT,
@@ -23,11 +23,11 @@ from tallystick.services.compliance.screening.hits import (
 )
 from tallystick.services.compliance.screening.lists import LOST_FREEZE
 from tallystick.services.compliance.screening.requests import split_request_key
-from tallystick.services.compliance.screening.stopped_payments import FINAL_STATES
+from tallystick.services.compliance.stops.store import select_unfinished_hits
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.database.tables.cases import CASES
 from tallystick.services.database.tables.gateway import MESSAGES
-from tallystick.services.database.tables.screening import BLOCKED, HITS, REQUESTS, STOPPED
+from tallystick.services.database.tables.screening import BLOCKED, HITS, REQUESTS
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.batches import batched
 
@@ -35,7 +35,6 @@ _TITLE: Final = "Reopened after a restore"
 _WARNING: Final = (
     "This hit was cleared, but the database was restored, and a later decision may have been lost."
 )
-_STOPPING_HITS: Final = select(BLOCKED.c.hit).join(STOPPED, STOPPED.c.digest == BLOCKED.c.digest)
 _WAKE: Final = (
     update(HITS)
     .where(HITS.c.is_dormant, HITS.c.state.not_in(("cleared", "confirmed")))
@@ -46,7 +45,7 @@ _WAKE: Final = (
 
 def reopen_cleared_hits(connection: Connection, vault: Vault, bank: int, now_ms: int) -> None:
     """Reopen a bank's cleared hits. Those that stop nothing yet become dormant."""
-    held_ids = set(connection.scalars(_STOPPING_HITS.where(STOPPED.c.state == "held")))
+    held_ids = set(connection.scalars(select_unfinished_hits()))
     freeze_state = case((HITS.c.freeze_state == "lift", "done"))  # which keeps the freeze
     reopening = update(HITS).values(state="open", is_dormant=True, freeze_state=freeze_state)
     for page in iter_cleared_pages(connection, bank):
@@ -78,7 +77,7 @@ def _iter_needed_ids(connection: Connection) -> Iterator[bytes]:
     """Yield the hits that freeze an account, or that have an unfinished payment or an open case."""
     is_needed = HITS.c.account.in_((ANY_ACCOUNT, LOST_FREEZE)) | HITS.c.freeze_state.is_not(None)
     yield from connection.scalars(select(HITS.c.id).where(is_needed))
-    yield from connection.scalars(_STOPPING_HITS.where(STOPPED.c.state.not_in(FINAL_STATES)))
+    yield from connection.scalars(select_unfinished_hits())
     open_cases = select(CASES.c.bank, CASES.c.number).where(CASES.c.closed_ms.is_(None))
     is_in_open_case = tuple_(ALERTS.c.bank, ALERTS.c.case_number).in_(open_cases)
     people = select(ALERTS.c.person).where(is_in_open_case | ALERTS.c.case_number.is_(None))

@@ -10,12 +10,12 @@ from tallystick.services.compliance.screening.hits import IS_ACTIVE, RESCREEN_ME
 from tallystick.services.compliance.screening.lists import mark_lists_for_reimport
 from tallystick.services.compliance.screening.outdated_results import UPDATE_UNSETTLED
 from tallystick.services.compliance.screening.releases import void_signatures
-from tallystick.services.compliance.screening.stopped_payments import FINAL_STATES
+from tallystick.services.compliance.stops import store
 from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.database.store.approvals import decrypt_approvals, save_approvals
 from tallystick.services.database.tables.cases import HEADS
 from tallystick.services.database.tables.restores import IDENTITY, RESTORES
-from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
+from tallystick.services.database.tables.screening import HITS
 from tallystick.services.database.tables.user_data import APPROVALS
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.changes import Topic, announce, change_rows
@@ -50,14 +50,7 @@ def reopen_decisions(connection: Connection, vault: Vault, now_ms: int) -> None:
     )
     for bank in connection.scalars(select(HITS.c.bank).distinct()).all():
         reopen_cleared_hits(connection, vault, bank, now_ms)
-    active_digests = (
-        select(BLOCKED.c.digest).join(HITS, HITS.c.id == BLOCKED.c.hit).where(IS_ACTIVE)
-    )
-    is_affected = STOPPED.c.state.not_in(FINAL_STATES) | STOPPED.c.digest.in_(active_digests)
-    payments = update(STOPPED).where(is_affected)
-    connection.execute(payments.values(due_ms=0, approved_action=None, first_approver=None))
-    is_returning = STOPPED.c.state.in_(("returning", "return_due", "return_sent"))
-    connection.execute(update(STOPPED).where(is_returning).values(state="held"))
+    store.update_payments(connection, store.IS_UNFINISHED | store.has_hit(IS_ACTIVE), due_ms=0)
     void_signatures(connection)
     _restart_open_approvals(connection, vault, now_ms)
     announce(connection, Topic.RECORDS)

@@ -14,7 +14,6 @@ from sqlalchemy import (
     ColumnElement,
     Connection,
     bindparam,
-    case,
     func,
     insert,
     inspect,
@@ -24,9 +23,7 @@ from sqlalchemy import (
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.compliance.screening.gateway_wakeups import wake_gateway_messages
-from tallystick.services.compliance.screening.outdated_results import outdate_results
-from tallystick.services.database.tables.screening import BLOCKED, HITS, REQUESTS, STOPPED
+from tallystick.services.database.tables.screening import HITS, REQUESTS
 from tallystick.services.personal_data.erasure_barrier import free_erased_identifiers
 from tallystick.services.personal_data.identifiers import (
     ACCOUNT,
@@ -214,29 +211,6 @@ def has_bank(bank: int) -> ColumnElement[bool]:
     return HITS.c.bank + 0 == bank
 
 
-def clear_hit(connection: Connection, bank: int, hit: str, now_ms: int) -> None:
-    """Record that a hit is a false positive, so that it stops no further payment.
-
-    Its freeze is lifted. Amounts that are already blocked stay blocked until they are released on
-    the ledger. Raises `Refused` (NOT_FOUND) if the bank has no such hit.
-    """
-    freeze_state = case((HITS.c.freeze_state.in_(("due", "done", "lift")), "lift"))
-    _set_hit_state(connection, bank, hit, "cleared", now_ms, freeze_state)
-
-
-def confirm_hit(
-    connection: Connection, bank: int, hit: str, now_ms: int, *, freeze: bool = True
-) -> None:
-    """Record that a hit is a true match, so that it stops payments for as long as it is listed.
-
-    With `freeze`, the fraud service freezes the party's accounts at the bank. Raises `Refused`
-    (NOT_FOUND) if the bank has no such hit.
-    """
-    _set_hit_state(connection, bank, hit, "confirmed", now_ms, "due" if freeze else "declined")
-    # The hit may have been cleared before.
-    change_rows(connection, Topic.SCREENED, RESCREEN_MESSAGES.filter_by(bank=bank))
-
-
 def update_hit(connection: Connection, hit_id: bytes, **values: object) -> None:
     """Change columns of a hit that record no decision."""
     change_rows(connection, Topic.RECORDS, update(HITS).filter_by(id=hit_id).values(**values))
@@ -359,22 +333,17 @@ def link_account(connection: Connection, vault: Vault, hit: Hit, account: bytes)
     announce(connection, Topic.RECORDS)
 
 
-def add_blocked_payment(connection: Connection, hit: bytes, payment: BlockedPayment) -> bool:
-    """Record that a hit was found in a payment, and return whether that is new."""
-    query = select(BLOCKED.c.hit).filter_by(hit=hit, digest=payment.digest)
-    if is_new := connection.scalar(query) is None:
-        connection.execute(insert(BLOCKED), payment._asdict() | {"hit": hit})
-    return is_new
-
-
-def _set_hit_state(
+def set_hit_state(
     connection: Connection, bank: int, hit: str, state: HitState, now_ms: int, freeze_state: object
-) -> None:
+) -> HitState | None:
+    """Store a decision, and return the previous state. `stops.orders` adds its consequences."""
     try:
         hit_id = bytes.fromhex(hit)
     except ValueError:
         hit_id = b""
-    previous_state = connection.scalar(select(HITS.c.state).filter_by(id=hit_id, bank=bank))
+    previous_state: HitState | None = connection.scalar(
+        select(HITS.c.state).filter_by(id=hit_id, bank=bank)
+    )
     statement = update(HITS).filter_by(id=hit_id, bank=bank)
     statement = statement.values(
         state=state,
@@ -386,15 +355,7 @@ def _set_hit_state(
     )
     if not change_rows(connection, Topic.RECORDS, statement):
         raise Refused(RejectReason.NOT_FOUND, "Your bank has no screening hit with this id.")
-    # Each of the hit's payments is checked again, and approvals of the earlier decision are void.
-    digests = select(BLOCKED.c.digest).filter_by(hit=hit_id)
-    payments = update(STOPPED).where(STOPPED.c.digest.in_(digests))
-    connection.execute(
-        payments.values(due_ms=0, is_waived=False, approved_action=None, first_approver=None)
-    )
-    wake_gateway_messages(connection, hit_id, now_ms)
-    if previous_state == "cleared" and state != "cleared":
-        outdate_results(connection, bank)  # last, because the gateway locks messages first
+    return previous_state
 
 
 def _encrypt_hit(vault: Vault, hit: Hit) -> dict[str, bytes]:

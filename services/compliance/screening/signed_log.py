@@ -196,6 +196,19 @@ def list_batch_proposals(connection: Connection, bank: int) -> list[Proposal]:
     return _describe_proposals(connection, bank, _IS_BATCH)
 
 
+def list_proposed_subjects(connection: Connection, bank: int) -> list[str]:
+    return list(connection.scalars(select(PROPOSALS.c.subject).filter_by(bank=bank)))
+
+
+def find_first_signer(connection: Connection, bank: int, change: Change) -> str | None:
+    """Return the name of the reviewer whose signature on a change waits for a second one."""
+    for entry in _load_proposals(connection, bank, PROPOSALS.c.subject == get_subject(change)):
+        policy = read_policy(connection, bank)
+        keys = policy.find_signers(Entry(change, entry.signatures))
+        return next((name for name, key in policy.reviewers.items() if key in keys), None)
+    return None
+
+
 def withdraw_proposal(connection: Connection, bank: int, subject: str) -> list[bytes]:
     """Delete the proposal on a subject, if there is one, and return its signatures."""
     entries = _load_proposals(connection, bank, PROPOSALS.c.subject == subject)

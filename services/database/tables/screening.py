@@ -107,29 +107,30 @@ STOPPED: Final = Table(
     Column("asset", String(12), nullable=False),
     Column("amount_minor", Number, nullable=False),
     Column("stopped_ms", Number, nullable=False),
-    Column("state", String(16), nullable=False),
     Column("due_ms", Number),
     Column("sent_until_ms", Number, nullable=False),
     Column("refusal", String(64), nullable=False),
-    Column("is_waived", Boolean, nullable=False),
-    Column("approved_action", String(16)),
-    Column("first_approver", String(160)),
     Column("is_manual", Boolean),
-    Column("lacks_order", Boolean),
+    Column("last_phase", String(24), nullable=False, server_default="blocking"),
+    Column("revision", Number, nullable=False, server_default="0"),
+    Column("sent_blocks", Number, nullable=False, server_default="0"),
+    Column("released_ms", Number),
+    Column("return_message", LargeBinary),
 )
-"""One row for each signed payment in `BLOCKED`, with the progress of its enforcement.
+"""One row for each amount that a hit has stopped. `compliance.stops` derives its state.
 
 - `account`: the bank's own side, on which the amount is blocked.
-- `state`: a `stopped_payments.PaymentState`.
-- `due_ms`: when the fraud service checks it next, or NULL if it waits for a decision.
-- `sent_until_ms`: the deadline of the latest block that may still reach the ledger.
+- `due_ms`: when the fraud service checks it next, or NULL if it waits for a change.
+- `sent_until_ms`: the deadline of the latest block that was sent.
+- `sent_blocks`: how many of the attester's blocks the books show once all that were sent arrive.
 - `refusal`: the reason code with which the last step was refused, or empty.
-- `is_waived`: officers have recorded why the case can close without the outstanding step.
-- `approved_action`, `first_approver`: what the first of two officers approved, and their pseudonym.
-- `is_manual`: it was released without a message, to be credited by hand, so none is delivered.
-- `lacks_order`: its pending return was found on the ledger, and no order of officers is on record.
+- `is_manual`: it was released for booking by hand, so its message is never delivered.
+- `last_phase`: what the fraud service last derived. It serves only to count and to find payments.
+- `revision`: grows with every change, so that a step which was planned earlier is dropped.
+- `released_ms`: when it was released. This is written once.
+- `return_message`: the ledger id of the latest pacs.004 that the gateway stored for an order.
 """
-Index("screening_stopped_state", STOPPED.c.state)
+Index("screening_stopped_phase", STOPPED.c.last_phase)
 Index("screening_stopped_due", STOPPED.c.due_ms)
 Index("screening_stopped_payment", STOPPED.c.payment)
 

@@ -2,17 +2,17 @@
 
 Each round compares the hits with the bank's pending payments and sends what is missing. Every
 transaction can be repeated safely, so after a restart or an unknown outcome it is sent again.
-`amount_blocking` takes over when a payment has ended or has been received.
+`compliance.stops.worker` takes over when a payment has ended or has been received.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Container, Sequence
 from functools import lru_cache
 from secrets import token_bytes
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
-from sqlalchemy import Connection, Select, Table, bindparam, exists, func, select, update
+from sqlalchemy import Connection, Select, Table, bindparam, exists, func, select
 
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
@@ -25,7 +25,6 @@ from tallystick.network.wire.transactions import Attest, Restrict, Subject
 from tallystick.network.wire.transactions.controls import PauseAction, RestrictionFlag
 from tallystick.services.compliance.cases import freezes
 from tallystick.services.compliance.cases.customer_freezes import find_frozen_payments
-from tallystick.services.compliance.cases.payment_enforcement import MANUAL_RELEASE
 from tallystick.services.compliance.cases.pending_payments import (
     BankPayment,
     find_pending_hits,
@@ -40,12 +39,14 @@ from tallystick.services.compliance.screening.requests import (
     extend_request_expiry,
     outgoing_request_key,
 )
-from tallystick.services.compliance.screening.stopped_payments import StoppedPayment
+from tallystick.services.compliance.stops.blocks import MANUAL_RELEASE
+from tallystick.services.compliance.stops.decisions import Phase, Step
+from tallystick.services.compliance.stops.facts import CONTROL_VALID_MS, Stop
+from tallystick.services.compliance.stops.worker import StopWorker
 from tallystick.services.database.queries.name_lookup import load_parties_by_account
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.screening import STOPPED
 from tallystick.services.database.visibility import Viewer
-from tallystick.services.fraud.screening.amount_blocking import AmountBlocking
 from tallystick.services.fraud.screening.hit_alerts import record_findings
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
 from tallystick.services.fraud.screening.pending_checks import (
@@ -58,10 +59,10 @@ from tallystick.services.fraud.screening.pending_sweep import (
     PendingSweep,
     search_pending_hits,
 )
-from tallystick.services.fraud.screening.plain_freezes import submit_freezes
+from tallystick.services.fraud.screening.plain_freezes import submit_blocks, submit_freezes
 from tallystick.services.fraud.screening.screener import Screener
 from tallystick.services.sql.batches import batched
-from tallystick.services.sql.changes import FALLBACK_S, Topic, change_rows
+from tallystick.services.sql.changes import FALLBACK_S, Topic
 from tallystick.wallet.core.tx_builder import Terms, build_envelope
 
 Control: TypeAlias = Attest | Restrict
@@ -76,8 +77,6 @@ BATCH_SIZE: Final = 50
 POLL_S: Final = 0.5
 """Interval between two rounds while a payment is pending or is due within `FALLBACK_S`."""
 RETRY_DELAY_S: Final = 3.0
-VALID_MS: Final = 60_000
-"""The lifetime of a transaction. It is constant, because deadlines order a payment's actions."""
 
 
 class _Freeze(NamedTuple):
@@ -105,7 +104,14 @@ class HitEnforcement:
         self._submit = submit
         self._clock_ms = clock_ms
         self._terms = Terms.of(screener.books.genesis)
-        self._blocking = AmountBlocking(screener, self._build_block, submit, clock_ms)
+        self._stops = StopWorker(
+            self._books,
+            self._vault,
+            screener.signatures,
+            self._build_block,
+            self._submit_blocks,
+            clock_ms,
+        )
         self._applied: dict[bytes, PauseAction] = {}
         """The latest action that is known to be on the ledger, by payment digest."""
         self._lists: LoadedLists | None = None
@@ -132,7 +138,7 @@ class HitEnforcement:
 
     async def run_round(self) -> bool:
         """Do one step of each task, and return whether more work is waiting."""
-        await self._blocking.retry_forgotten_credits(self._account)
+        await self._stops.wake_changed_payments()
         horizon_ms = self._clock_ms() + int(1_000 * FALLBACK_S)
         self._has_work = await self._books.run_query(_has_enforcement_work, horizon_ms)
         if not self._has_work:
@@ -146,7 +152,7 @@ class HitEnforcement:
         for task in (
             self._rescreen_payments,
             self._enforce_payment_hits,
-            self._blocking.advance_payments,
+            self._stops.advance_payments,
             self._update_freezes,
         ):
             try:
@@ -278,7 +284,6 @@ class HitEnforcement:
         for payment, reason in zip(payments, reasons, strict=True):
             if reason in (None, RejectReason.NOT_PENDING):
                 self._applied[payment.digest] = actions[payment.digest]
-        await self._books.database.write_durably(_record_refusals, payments, reasons)
         require_accepted(reasons, harmless=(RejectReason.NOT_PENDING,))
         return len(due_digests) > BATCH_SIZE
 
@@ -366,22 +371,28 @@ class HitEnforcement:
         awaits_names = action is PauseAction.PAUSE and not has_hit
         return replace(draft, id=build_action_id(payment.digest, awaits_names))
 
-    def _build_block(self, payment: StoppedPayment, blocks: bool) -> Restrict:
-        """Return what blocks a stopped payment's amount, or lifts that block."""
+    def _build_block(self, stop: Stop) -> Restrict:
+        """Return what blocks the unseized part of a stopped amount, or lifts that block."""
+        payment = stop.payment
         target = AccountId(payment.account), False, False, payment.digest
         flag = int(RestrictionFlag.BLOCK_AMOUNT)
-        if blocks:
-            amount = payment.asset, payment.amount_minor
-            return Restrict(*self._build_envelope(), *target, flag, 0, *amount)
+        if stop.step is Step.BLOCK:
+            amount_minor = stop.facts.amount_minor - stop.facts.seized_minor
+            return Restrict(*self._build_envelope(), *target, flag, 0, payment.asset, amount_minor)
         lift = Restrict(*self._build_envelope(), *target, 0, flag)
-        prefix = MANUAL_RELEASE if payment.is_manual else b""
+        prefix = MANUAL_RELEASE if stop.facts.is_manual and stop.phase is Phase.RELEASING else b""
         return replace(lift, id=PaymentId(prefix + lift.id[len(prefix) :]))
+
+    async def _submit_blocks(
+        self, drafts: Sequence[Restrict], freezable: Container[bytes]
+    ) -> list[RejectReason | None]:
+        return await submit_blocks(self._submit, drafts, freezable)
 
     def _build_envelope(
         self, payload_root: bytes = ZERO
     ) -> tuple[int, int, AccountId, PaymentId, int, bytes]:
         new_id = PaymentId(token_bytes(32))
-        valid_ms = min(VALID_MS, self._terms.max_validity_ms // 2)
+        valid_ms = min(CONTROL_VALID_MS, self._terms.max_validity_ms // 2)
         return build_envelope(
             self._terms, self._account, new_id, self._clock_ms(), valid_ms, payload_root
         )
@@ -397,16 +408,6 @@ def _keep_requests(connection: Connection, payments: Sequence[BankPayment]) -> N
     for payment in payments:
         key = outgoing_request_key(payment.payer, payment.id)
         extend_request_expiry(connection, key, payment.until_ms)
-
-
-def _record_refusals(
-    connection: Connection, payments: Sequence[BankPayment], reasons: Sequence[RejectReason | None]
-) -> None:
-    """Record for the case why the ledger rejected a pause action, or that it did not."""
-    for payment, reason in zip(payments, reasons, strict=True):
-        statement = update(STOPPED).filter_by(digest=payment.digest)
-        statement = statement.values(refusal="" if reason is None else reason.code)
-        change_rows(connection, Topic.RECORDS, statement)
 
 
 @lru_cache(maxsize=2)

@@ -23,7 +23,6 @@ from tallystick.services.compliance.screening.hits import (
     HitState,
     ListMatch,
     ScreenedParty,
-    add_blocked_payment,
     add_hit,
     link_account,
     load_hits_for_people,
@@ -35,7 +34,8 @@ from tallystick.services.compliance.screening.requests import (
     split_request_key,
     withhold_message,
 )
-from tallystick.services.compliance.screening.stopped_payments import stop_payment
+from tallystick.services.compliance.stops.orders import stop_payment
+from tallystick.services.compliance.stops.store import link_hit
 from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.fraud.screening.decision_scope import covers_match, identify_party
@@ -173,15 +173,14 @@ def _link_payment(connection: Connection, hit: Hit, finding: Finding, now_ms: in
     if party.is_own and party.is_instant and party.role == "debtor":
         stop_debtor(connection, finding.bank, hit.id, now_ms)
     if finding.payment is not None:
-        if add_blocked_payment(connection, hit.id, finding.payment):
-            stop_payment(connection, finding.bank, finding.payment, finding.foreign_payer)
-            if finding.foreign_payer is not None:
-                key = inbound_message_key(finding.foreign_payer, finding.payment.payment)
-                withhold_message(connection, key, finding.incoming_position)
+        payer = finding.foreign_payer
+        if stop_payment(connection, finding.bank, hit.id, finding.payment, payer) and payer:
+            key = inbound_message_key(payer, finding.payment.payment)
+            withhold_message(connection, key, finding.incoming_position)
     elif finding.request_key is not None:
         key = finding.request_key
         unsigned = BlockedPayment(key, *split_request_key(key), "", 0, now_ms)
-        add_blocked_payment(connection, hit.id, unsigned)
+        link_hit(connection, hit.id, unsigned)
 
 
 def _find_hits_and_new_matches(

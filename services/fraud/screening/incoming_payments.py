@@ -9,15 +9,19 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import lru_cache
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from sqlalchemy import Connection, Select, Table, bindparam, exists, select, update
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.compliance.screening import requests as screening_requests
+from tallystick.services.compliance.screening.credit_legs import (
+    Credit,
+    build_credits,
+    read_credit_legs,
+)
 from tallystick.services.compliance.screening.hits import (
     ANY_ACCOUNT,
-    BlockedPayment,
     Hit,
     ScreenedParty,
     find_uncleared_hit_ids,
@@ -28,14 +32,11 @@ from tallystick.services.compliance.screening.requests import (
     ScreeningRequest,
     split_request_key,
 )
-from tallystick.services.compliance.screening.stopped_payments import (
-    StoppedPayment,
-    find_stopped_payments,
-    load_payment_hit_states,
-    update_payment,
+from tallystick.services.compliance.stops.gates import find_stopped_credits
+from tallystick.services.compliance.stops.store import (
+    has_uncleared_hit,
+    wake_payments,
 )
-from tallystick.services.database.blocks.digest_cache import DigestCache
-from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.database.tables.screening import REQUESTS, STOPPED
@@ -80,13 +81,6 @@ _STORE_RESULT: Final = update(REQUESTS).where(
 )
 
 
-class _Credit(NamedTuple):
-    """A settled incoming payment."""
-
-    position: int
-    blocked: BlockedPayment
-
-
 class IncomingScreening:
     """Screens the messages that gateways have received and not delivered."""
 
@@ -121,7 +115,7 @@ class IncomingScreening:
             request.key: await match_parties(bank, lists, request_parties, request.is_readable)
             for request, request_parties in zip(requests, parties, strict=True)
         }
-        credits_by_key: dict[bytes, _Credit] = {}
+        credits_by_key: dict[bytes, Credit] = {}
         if matched := [request for request in requests if evidence[request.key].matches]:
             credits_by_key = await self._books.run_query(_find_credits, matched, self._clock_ms())
         if is_burst := len(credits_by_key) == CREDITS_MAX:
@@ -158,7 +152,7 @@ class IncomingScreening:
         requests: Sequence[ScreeningRequest],
         hit_ids: set[bytes],
         evidence: dict[bytes, Evidence],
-        credits_by_key: dict[bytes, _Credit],
+        credits_by_key: dict[bytes, Credit],
     ) -> None:
         """Record the hits of the settled payments, and mark the others' messages as clear. Store
         nothing if their accounts have hits besides the `hit_ids` that the screening knew.
@@ -182,22 +176,22 @@ class IncomingScreening:
         for key, credit in credits_by_key.items():
             values = {"keys": [key], "bank": requests[0].bank, "position": credit.position}
             if change_rows(connection, Topic.SCREENED, _KEEP, values):  # unless it is delivered
-                payer, _ = split_request_key(key)
-                credited = [_add_credit(item, credit, payer) for item in findings[key]]
+                credited = [_add_credit(item, credit) for item in findings[key]]
                 if record_findings(connection, self._screener.vault, credited, self._clock_ms()):
                     findings[key] = []  # a new hit is open, so no state needs to be read
         payment_ids = [split_request_key(request.key)[1] for request in requests]
-        stopped = find_stopped_payments(connection, requests[0].bank, payment_ids)
+        stopped = find_stopped_credits(connection, requests[0].bank, payment_ids)
         requests_by_result: dict[bool, list[ScreeningRequest]] = defaultdict(list)
         for request in requests:
-            key, payment = request.key, stopped.get(split_request_key(request.key))
-            settled_findings = findings[key] if payment or key in credits_by_key else []
+            key, payments = request.key, stopped.get(split_request_key(request.key), ())
+            digests = [payment.digest for payment in payments]
+            settled_findings = findings[key] if digests or key in credits_by_key else []
             states = self._screener.read_party_states(connection, settled_findings)
             # The gateway checks that the lists are current when it delivers the message.
             may_deliver = is_clear(decide_payment(evidence[key], states, are_lists_current=True))
-            if payment is not None:
-                is_undelivered = key in undelivered_keys
-                may_deliver = is_undelivered and _confirm_release(connection, payment, may_deliver)
+            may_deliver = may_deliver and not (digests and has_uncleared_hit(connection, digests))
+            if may_deliver and key in undelivered_keys:
+                wake_payments(connection, digests)
             requests_by_result[may_deliver].append(request)
         for may_deliver, group in requests_by_result.items():
             result = {"is_screened": True, "lists": lists_digest, "is_clear": may_deliver}
@@ -252,21 +246,6 @@ def _find_account_hit_ids(
     return find_uncleared_hit_ids(connection, requests[0].bank, {*accounts, ANY_ACCOUNT})
 
 
-def _confirm_release(connection: Connection, payment: StoppedPayment, may_deliver: bool) -> bool:
-    """Return whether an undelivered payment is released. Hold it again if a hit that had been
-    cleared is now confirmed. An open hit only delays it, because it may have been delivered before
-    a restore, and a held payment can be returned.
-    """
-    if payment.state != "released":
-        return False
-    if "open" in (states := load_payment_hit_states(connection, payment).values()):
-        return False
-    if may_deliver and "confirmed" not in states:
-        return True
-    update_payment(connection, payment, state="held", due_ms=0)
-    return False
-
-
 def _find_account_hits(
     snapshot: ReadSnapshot, screener: Screener, bank: int, payments: Sequence[ObservedPayment]
 ) -> list[Finding]:
@@ -277,35 +256,24 @@ def _find_account_hits(
         hits[hit.party.account].append(hit)
     if not hits:
         return []
-    findings = []
-    digests, rows = DigestCache(), snapshot.tables.payments.c
-    for payment in payments:
-        for hit in (*hits[payment.payer], *hits[payment.payee]):
-            if hit.found_ms > payment.time_ms:  # the payment's message may have been delivered
-                continue
-            position = payment.position
-            id_query = select(rows.id).filter_by(position=position, leg=payment.leg)
-            blocked = BlockedPayment(
-                digest=digests.get_digest(connection, decode_position(position)),
-                payer=payment.payee,
-                payment=connection.scalars(id_query).one(),
-                asset=payment.asset,
-                amount_minor=sum(
-                    leg.amount_minor
-                    for leg in payments
-                    if (leg.position, leg.payee, leg.asset)
-                    == (position, payment.payee, payment.asset)
-                ),
-                attested_ms=payment.time_ms,
-            )
-            finding = Finding(bank, hit.party, hit.matches, payment.payee)
-            findings.append(_add_credit(finding, _Credit(position, blocked), payment.payer))
-    return findings
+    now_ms = max(payment.time_ms for payment in payments)
+    times_ms = {
+        payment.position: payment.time_ms
+        for payment in payments
+        if hits[payment.payer] or hits[payment.payee]
+    }
+    legs = read_credit_legs(snapshot, bank, snapshot.tables.payments.c.position.in_(times_ms))
+    return [
+        _add_credit(Finding(bank, hit.party, hit.matches, credit.blocked.payer), credit)
+        for credit in build_credits(snapshot, bank, legs, now_ms)
+        for hit in (*hits[credit.payer], *hits[credit.blocked.payer])
+        if hit.found_ms <= times_ms[credit.position]  # or its message may have been delivered
+    ]
 
 
-def _add_credit(finding: Finding, credit: _Credit, payer: bytes) -> Finding:
+def _add_credit(finding: Finding, credit: Credit) -> Finding:
     return finding._replace(
-        payment=credit.blocked, incoming_position=credit.position, foreign_payer=payer
+        payment=credit.blocked, incoming_position=credit.position, foreign_payer=credit.payer
     )
 
 
@@ -326,38 +294,20 @@ def _describe_payment(request: ScreeningRequest) -> PaymentToScreen:
 
 def _find_credits(
     snapshot: ReadSnapshot, requests: Sequence[ScreeningRequest], now_ms: int
-) -> dict[bytes, _Credit]:
+) -> dict[bytes, Credit]:
     """Return the settled payments of up to `CREDITS_MAX` of these requests, by request key."""
-    tables = snapshot.tables
-    payments = tables.payments.c
-    payers, payees = tables.accounts.alias("payers"), tables.accounts.alias("payees")
-    query = (
-        select(payments.position, payments.amount_minor, tables.assets.c.code)
-        .join_from(tables.payments, payers, payers.c.number == payments.payer)
-        .join(payees, payees.c.number == payments.payee)
-        .join(tables.assets, tables.assets.c.number == payments.asset)
-        .where(payments.status == int(Status.SETTLED))
-        .where(payments.request == bindparam("commitment"), payments.id == bindparam("payment"))
-        .where(payers.c.account == bindparam("sender"), payees.c.account == bindparam("account"))
-        .order_by(payments.amount_minor.desc())
-    )
-    digests = DigestCache()
-    credits_by_key = {}
+    payments, bank, credits_by_key = snapshot.tables.payments.c, requests[0].bank, {}
     for request in requests:
         payer, payment_id = split_request_key(request.key)
-        parameters = {
-            "commitment": request.commitment,
-            "payment": payment_id,
-            "sender": payer,
-            "account": request.account,
-        }
-        row = snapshot.connection.execute(query, parameters).first()
-        if row is not None:
-            digest = digests.get_digest(snapshot.connection, decode_position(row.position))
-            blocked = BlockedPayment(
-                digest, request.account, payment_id, row.code, row.amount_minor, now_ms
-            )
-            credits_by_key[request.key] = _Credit(row.position, blocked)
+        has_message = (payments.request == request.commitment) & (payments.id == payment_id)
+        legs = read_credit_legs(snapshot, bank, has_message)
+        matching = [
+            credit
+            for credit in build_credits(snapshot, bank, legs, now_ms)
+            if (credit.payer, credit.blocked.payer) == (payer, request.account)
+        ]
+        if matching:
+            credits_by_key[request.key] = max(matching, key=lambda item: item.blocked.amount_minor)
             if len(credits_by_key) == CREDITS_MAX:
                 break
     return credits_by_key

@@ -17,7 +17,7 @@ from tallystick.services.compliance.screening.policy import (
     Start,
     get_subject,
 )
-from tallystick.services.database.tables.screening import HITS, LOG, PROPOSALS, STOPPED
+from tallystick.services.database.tables.screening import HITS, LOG, PROPOSALS
 from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.fraud.screening.list_removals import collect_marks, read_entries
 from tallystick.services.personal_data.vault import Vault
@@ -84,17 +84,14 @@ def _build_start(
 
 
 def _adopt_decisions(connection: Connection, vault: Vault, bank: int) -> dict[str, bytes]:
-    """Return the unsigned clearances, returns and waivers that releases up to 0.6.0 stored.
+    """Return the unsigned clearances that releases up to 0.6.0 stored.
 
-    An unsigned first approval is discarded, because both officers must sign.
+    An unsigned first approval is discarded, because both officers must sign. So are unsigned
+    returns and waivers.
     """
     approved_hits = update(HITS).where(has_bank(bank), HITS.c.first_approver.is_not(None))
     connection.execute(approved_hits.values(first_approver=None))
-    approved_payments = update(STOPPED).filter_by(bank=bank)
-    approved_payments = approved_payments.where(STOPPED.c.first_approver.is_not(None))
-    connection.execute(approved_payments.values(approved_action=None, first_approver=None))
     pages = iter_cleared_pages(connection, bank)
     hits = (hit for page in pages for hit in load_hits(connection, vault, bank, page))
     clearances = map(releases.build_clearance, hits)
-    payments = releases.load_payment_releases(connection, bank)
-    return {item.sentence: item.content_hash for item in (*clearances, *payments)}
+    return {item.sentence: item.content_hash for item in clearances}

@@ -10,16 +10,13 @@ from typing import Final
 from sqlalchemy import select
 
 from tallystick.network.wire.errors import Refused
-from tallystick.services.compliance.cases.credit_legs import (
+from tallystick.services.compliance.cases.unlisted_hits import NO_MESSAGE_REASON, hold_credit
+from tallystick.services.compliance.screening.credit_legs import (
+    NO_MESSAGE,
+    Credit,
     build_credits,
     match_messages,
     read_credit_page,
-)
-from tallystick.services.compliance.cases.unlisted_hits import (
-    NO_MESSAGE,
-    NO_MESSAGE_REASON,
-    Credit,
-    hold_credit,
 )
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.gateway import GATEWAY

@@ -18,13 +18,9 @@ from sqlalchemy import Connection, case, select, update
 
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
-from tallystick.services.compliance.cases.payment_enforcement import Enforcement
-from tallystick.services.compliance.cases.unlisted_hits import (
-    NO_MESSAGE,
-    derive_hit_id,
-    raise_hit_alert,
-)
+from tallystick.services.compliance.cases.unlisted_hits import raise_hit_alert
 from tallystick.services.compliance.screening import releases
+from tallystick.services.compliance.screening.credit_legs import NO_MESSAGE, derive_hit_id
 from tallystick.services.compliance.screening.hits import (
     RESCREEN_MESSAGES,
     HitState,
@@ -41,13 +37,9 @@ from tallystick.services.compliance.screening.signed_log import (
     lock_policy,
     read_policy,
 )
-from tallystick.services.compliance.screening.stopped_payments import (
-    FINAL_STATES,
-    StoppedPayment,
-    update_payment,
-)
+from tallystick.services.compliance.stops.orders import reconsider_payments
 from tallystick.services.database.store import access_log
-from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
+from tallystick.services.database.tables.screening import BLOCKED, HITS
 from tallystick.services.fraud.screening.hit_alerts import Finding
 from tallystick.services.fraud.screening.list_removals import collect_marks, read_entries
 from tallystick.services.personal_data.vault import Vault
@@ -130,20 +122,9 @@ class SignatureCheck:
         unsigned = self.find_unsigned_hits(connection, bank, ids)
         return {id_: "open" if id_ in unsigned else state for id_, state in states.items()}
 
-    def is_payment_signed(self, connection: Connection, enforcement: Enforcement) -> bool:
-        """Return whether a stopped payment's clearances, return and waiver are all signed."""
-        payment, states = enforcement.payment, dict(enforcement.hits)
-        if payment.state in FINAL_STATES:
-            return True
-        # The gateway clears this hit, and the message is screened.
-        if enforcement.has_message or enforcement.is_delivered:
-            states.pop(derive_hit_id(NO_MESSAGE, payment.digest), None)
-        for release in releases.list_payment_releases(payment):
-            policy = self._read_policy(connection, payment.bank)
-            if not self._is_signed(connection, payment.bank, policy, release):
-                self._sweeps.pop(payment.bank, None)
-                return False
-        return self.verify_states(connection, payment.bank, states) == states
+    def is_signed(self, connection: Connection, bank: int, release: Release) -> bool:
+        """Return whether the trusted log has a return order or a waiver."""
+        return self._is_signed(connection, bank, self._read_policy(connection, bank), release)
 
     def find_unsigned_hits(
         self, connection: Connection, bank: int, ids: Collection[bytes]
@@ -163,13 +144,13 @@ class SignatureCheck:
         return ids
 
     async def undo_unsigned_decisions(self, database: Database) -> None:
-        """Reopen the hits, and cancel the returns and waivers, that lack signatures."""
+        """Reopen the cleared hits that lack signatures."""
         for bank in sorted(self._banks_with_log):
             epoch = (await database.read(self._read_policy, bank)).epoch
             swept_epoch, due_s = self._sweeps.get(bank, ("", 0.0))
             is_due = epoch != swept_epoch or monotonic() >= due_s
             if is_due or await database.read(self._has_refused_clearance, bank):
-                if any(await database.read(self._find_unsigned, bank)):
+                if await database.read(self._find_unsigned, bank):
                     await database.write_durably(self._undo, bank)
                 self._sweeps[bank] = epoch, monotonic() + SWEEP_INTERVAL_S
 
@@ -185,48 +166,37 @@ class SignatureCheck:
                     cleared_ids.add(row.id)
         return bool(_omit_credit_hits(connection, cleared_ids))
 
-    def _find_unsigned(
-        self, connection: Connection, bank: int
-    ) -> tuple[set[bytes], list[StoppedPayment]]:
+    def _find_unsigned(self, connection: Connection, bank: int) -> set[bytes]:
         policy = self._read_policy(connection, bank)
         if not policy.settings.four_eyes:  # `require_lists` reports a log that is not trusted
-            return set(), []
-        payments = releases.load_payment_releases(connection, bank)
+            return set()
         suspects = {
             hit_id
             for hit_id, sentence in releases.iter_clearances(connection, bank)
             if hit_id in self._refused_hits or not policy.has_release(sentence)
         }
         suspects = _omit_credit_hits(connection, suspects)
-        return self.find_unsigned_hits(connection, bank, suspects), [
-            payment
-            for release, payment in payments.items()
-            if not self._is_signed(connection, bank, policy, release)
-        ]
+        return self.find_unsigned_hits(connection, bank, suspects)
 
     def _undo(self, connection: Connection, bank: int) -> None:
         lock_policy(connection, bank)
-        hit_ids, payments = self._find_unsigned(connection, bank)
+        hit_ids = self._find_unsigned(connection, bank)
         freeze_state = case((HITS.c.freeze_state == "lift", "done"), else_=HITS.c.freeze_state)
         reopening = update(HITS).values(
             state="open", decided_ms=None, is_dormant=None, freeze_state=freeze_state
         )
         for hit_id in hit_ids:
             change_rows(connection, Topic.RECORDS, reopening.filter_by(id=hit_id))
-            is_stopped = STOPPED.c.digest.in_(select(BLOCKED.c.digest).filter_by(hit=hit_id))
-            connection.execute(update(STOPPED).where(is_stopped).values(due_ms=0))
+            reconsider_payments(connection, bank, hit_id, is_changed=True)
         for hit in load_hits(connection, self._vault, bank, hit_ids):
+            releases.revoke_clearance(connection, bank, hit)
             reason = "The hit was cleared without valid signatures of two reviewers. Decide again."
             raise_hit_alert(
                 connection, self._vault, bank, hit, "Unsigned clearance", reason, unix_ms()
             )
-        for payment in payments:
-            state = "held" if payment.state in releases.UNSENT_RETURN_STATES else payment.state
-            update_payment(connection, payment, state=state, is_waived=False, due_ms=0)
-        if count := len(hit_ids) + len(payments):
+        if count := len(hit_ids):
             change_rows(connection, Topic.SCREENED, RESCREEN_MESSAGES.filter_by(bank=bank))
             outdate_results(connection, bank)
-            releases.revoke_unused_releases(connection, bank)
             event = access_log.AccessAction.CHANGE, f"unsigned decisions undone: {count}"
             access = access_log.Access(bank, unix_ms(), access_log.OPERATOR_AUTHOR, *event)
             access_log.append_access_log_entry(connection, access)
@@ -256,7 +226,7 @@ class SignatureCheck:
 
 
 def _omit_credit_hits(connection: Connection, hit_ids: set[bytes]) -> set[bytes]:
-    """Omit the hits of credits without a message, for which `is_payment_signed` waits."""
+    """Omit the hits of credits without a message, which `stops.facts` checks."""
     return hit_ids - {
         derive_hit_id(NO_MESSAGE, digest)
         for batch in batched(hit_ids)

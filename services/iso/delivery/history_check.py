@@ -7,7 +7,7 @@ from sqlalchemy import Connection
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.digest import ZERO
-from tallystick.services.compliance.cases.credit_legs import read_credit_legs
+from tallystick.services.compliance.screening.credit_legs import read_credit_legs
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.database.tables.ledger import id_suffix

@@ -266,8 +266,10 @@ class InboundDelivery:
     def _select_credited_keys(
         self, snapshot: ReadSnapshot, messages: list[InboundMessage]
     ) -> set[Key]:
-        customers = self._own_accounts.select_others(snapshot, (item.payee for _, item in messages))
-        return {row.key for row, payment in messages if payment.payee in customers}
+        customers = self._own_accounts.select_others(
+            snapshot, (item.payment.payee for item in messages)
+        )
+        return {item.row.key for item in messages if item.payment.payee in customers}
 
     async def _commit_batch(self, batch: _Batch) -> int:
         """Record a batch, and return how many messages it added to the outbox."""
@@ -306,7 +308,7 @@ class InboundDelivery:
             if not is_immediate:
                 interbank_store.mark_queued(connection, keys)
                 keep_requests(connection, clear)
-            elif not self._gate.mark_delivered(connection, keys, clear):
+            elif not self._gate.mark_delivered(connection, self._books, keys, clear):
                 return []
             return [to_outbox_entry(key, kind) for key in keys]
 
@@ -407,7 +409,11 @@ class InboundDelivery:
         allowed = {message.row.key for message in screened.clear}
         allowed |= {key for key, message in messages.items() if isinstance(message, Notice)}
         offered = {key for key in allowed if states.get(key) is State.QUEUED}
-        return offered if self._gate.mark_delivered(connection, offered, screened.clear) else set()
+        return (
+            offered
+            if self._gate.mark_delivered(connection, self._books, offered, screened.clear)
+            else set()
+        )
 
     def _build_file(self, key: Key, message: AnnouncedPayment | Notice, now_ms: int) -> bytes:
         """Return the file content that the bank's payment hub receives for a message."""
@@ -437,7 +443,9 @@ def _check_offers(
 ) -> tuple[list[Key], list[Key]]:
     """Return the `unapplied` and the `unanswered` offers among these settled messages."""
     keys = (
-        key for key, (_, item) in messages.items() if is_instant_document(item.name, item.document)
+        key
+        for key, (_, item, _) in messages.items()
+        if is_instant_document(item.name, item.document)
     )
     offers = offer_store.fetch_offers(snapshot.connection, keys)
     breaches = offer_store.find_breaches(snapshot, {positions[key]: offers[key] for key in offers})

@@ -24,20 +24,18 @@ from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.errors import Refused
-from tallystick.services.compliance.cases.credit_legs import (
+from tallystick.services.compliance.cases.unlisted_hits import NO_MESSAGE_REASON, hold_credit
+from tallystick.services.compliance.screening.credit_legs import (
+    NO_MESSAGE,
+    Credit,
     CreditLeg,
     build_credits,
+    derive_hit_id,
     read_credit_legs,
     read_credit_page,
 )
-from tallystick.services.compliance.cases.unlisted_hits import (
-    NO_MESSAGE,
-    NO_MESSAGE_REASON,
-    Credit,
-    derive_hit_id,
-    hold_credit,
-)
-from tallystick.services.compliance.screening.hits import clear_hit, has_bank, load_hits
+from tallystick.services.compliance.screening.hits import has_bank, load_hits
+from tallystick.services.compliance.stops.orders import clear_hit
 from tallystick.services.database.cursor import (
     first_block_position,
 )

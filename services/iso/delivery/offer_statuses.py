@@ -20,7 +20,7 @@ from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.values import AskedPayment, CustomerTransfer, Original
 from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids, parse_uetr_id
 from tallystick.network.wire.errors import Refused
-from tallystick.services.compliance.cases.credit_legs import read_credit_legs
+from tallystick.services.compliance.screening.credit_legs import read_credit_legs
 from tallystick.services.database.cursor import first_block_position, last_block_position
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.tables.interbank import OFFERS, PASSED

@@ -20,8 +20,8 @@ from tallystick.network.iso20022.business_rules import NO_TRANSACTION_IDS
 from tallystick.network.iso20022.message_commitment import message_root
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import CustomerTransfer, PaymentIds, StatusReport
-from tallystick.services.compliance.cases.credit_legs import read_credit_legs
 from tallystick.services.compliance.restores.reopening import read_restored_ms
+from tallystick.services.compliance.screening.credit_legs import read_credit_legs
 from tallystick.services.compliance.screening.lists import read_current_digest
 from tallystick.services.compliance.screening.requests import add_requests
 from tallystick.services.database.read_snapshot import ReadSnapshot

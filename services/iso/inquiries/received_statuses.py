@@ -19,7 +19,7 @@ from tallystick.network.iso20022.values import (
     Return,
 )
 from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids, parse_uetr_id
-from tallystick.services.compliance.cases.credit_legs import read_credit_legs
+from tallystick.services.compliance.screening.credit_legs import read_credit_legs
 from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.interbank import PASSED

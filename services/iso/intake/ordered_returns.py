@@ -4,16 +4,26 @@ Each return enters the gateway as an ordinary pacs.004, so it is screened, appro
 once and answered like one from the payment hub. It names no party and no reason.
 """
 
-from collections.abc import Callable
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from datetime import date, datetime, tzinfo
+from secrets import randbits
 from typing import Final
 
 import structlog
+from sqlalchemy import Connection
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.iso20022.values import Agent, BankTransfer, CustomerTransfer, PaymentIds
+from tallystick.network.iso20022.values import (
+    Agent,
+    BankTransfer,
+    CustomerTransfer,
+    PaymentIds,
+    Return,
+)
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.iso20022.xml_writer import (
     agent_element,
@@ -27,28 +37,34 @@ from tallystick.network.proofs.uetr_ids import UetrId, parse_uetr_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import asset_decimals, format_amount
 from tallystick.network.wire.transactions.queues import date_from_number
-from tallystick.services.compliance.screening.releases import (
-    build_payment_release,
-    is_permitted,
-)
-from tallystick.services.compliance.screening.stopped_payments import (
-    StoppedPayment,
-    load_stopped_payments,
-    update_payment,
-)
+from tallystick.services.compliance.stops import gates
+from tallystick.services.compliance.stops.decisions import Step
+from tallystick.services.compliance.stops.facts import Stop
+from tallystick.services.compliance.stops.store import StoppedPayment, update_payment
 from tallystick.services.database.queries.business_dates import load_current_calendar
 from tallystick.services.database.queries.name_lookup import (
     load_assets_by_code,
     load_parties_by_account,
 )
 from tallystick.services.database.read_snapshot import ReadSnapshot
-from tallystick.services.database.tables.screening import STOPPED
-from tallystick.services.iso.intake.file_intake import Intake
-from tallystick.services.iso.messages.message_ids import response_message_id
+from tallystick.services.database.store.access_log import lock_access_log_head
+from tallystick.services.iso.intake.duplicates import BadFile
+from tallystick.services.iso.intake.validation import FileValidator
+from tallystick.services.iso.messages.message_ids import (
+    derive_conflict_key,
+    derive_message_key,
+)
 from tallystick.services.iso.payment.returns import NO_MESSAGE_ID
 from tallystick.services.iso.reports.account_reports import Reporter
-from tallystick.services.iso.store import interbank_store
+from tallystick.services.iso.screening.return_orders import (
+    derive_return_message_id,
+    is_ordered_return,
+)
+from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.iso.store.interbank_store import Key, Side
+from tallystick.services.iso.store.original_payments import read_original_subjects
+from tallystick.services.iso.store.stored_messages import NewMessage, encrypt_messages
+from tallystick.services.personal_data.erasure_barrier import require_not_erased
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.changes import Topic
 
@@ -63,20 +79,23 @@ log = structlog.get_logger("iso")
 
 
 class OrderedReturns:
-    """Passes one bank's ordered returns to the intake."""
+    """Stores and cancels one bank's ordered returns."""
 
     def __init__(
         self,
         reporter: Reporter,
         vault: Vault,
-        intake: Intake,
+        validator: FileValidator,
+        cancel: Callable[[bytes], Awaitable[object]],
         on_stored: Callable[[], None],
         clock_ms: Callable[[], int],
     ) -> None:
+        """`cancel` uses up a ledger id, unless its payment settles first."""
         self._reporter = reporter
         self._books = reporter.books
         self._vault = vault
-        self._intake = intake
+        self._validator = replace(validator, file_checks=[])  # those concern the hub's files
+        self._cancel = cancel
         self._on_stored = on_stored
         self._clock_ms = clock_ms
 
@@ -91,32 +110,77 @@ class OrderedReturns:
             await changes.wait(interval_s=INTERVAL_S)
 
     async def send_due_returns(self) -> None:
-        """Store the pacs.004 of each payment whose return is due.
-
-        After a crash between the two writes, the intake recognizes the return by its UETR.
-        """
-        database = self._books.database
-        is_due = STOPPED.c.due_ms >= 0, STOPPED.c.state == "return_due"
-        payments = await database.read(
-            load_stopped_payments, *is_due, STOPPED.c.bank == self._reporter.bank
-        )
-        for payment in payments:
-            release = build_payment_release("return_payment", payment)
-            if not await database.read(is_permitted, payment.bank, release):
-                continue  # the fraud service undoes it
-            refusal = "NARR"
-            if (document := await self._books.run_query(self._build_document, payment)) is not None:
-                rejection = (await self._intake.ingest_file([document])).rejection
-                refusal = "" if rejection is None else rejection.reason
-            if not refusal:
-                await database.write_durably(
-                    update_payment, payment, state="return_sent", refusal=""
-                )
+        """Store the pacs.004 of each valid order, and cancel those whose orders are void."""
+        for stop in await self._books.run_query(self._list_steps):
+            if stop.return_id is None:
+                continue
+            if stop.step is Step.CANCEL_RETURN:
+                await self._cancel(stop.return_id)
                 self._on_stored()
-            elif refusal != payment.refusal:
-                await database.write_durably(update_payment, payment, refusal=refusal)
+            elif (
+                stop.payment.return_message != stop.return_id
+                or not await self._books.database.read(
+                    self._has_own_message, stop.payment, stop.return_id
+                )
+            ):
+                await self._store_return(stop, stop.return_id)
 
-    def _build_document(self, snapshot: ReadSnapshot, payment: StoppedPayment) -> bytes | None:
+    def _list_steps(self, snapshot: ReadSnapshot) -> list[Stop]:
+        return gates.list_return_steps(replace(snapshot, vault=self._vault), self._reporter.bank)
+
+    def _has_own_message(
+        self, connection: Connection, payment: StoppedPayment, return_id: bytes
+    ) -> bool:
+        rows = message_store.find_messages(connection, [return_id]).values()
+        return any(
+            message
+            and isinstance(message.content, Return)
+            and is_ordered_return(message.content, payment)
+            for _, message in message_store.decrypt_intact_rows(self._vault, list(rows))
+        )
+
+    async def _store_return(self, stop: Stop, return_id: bytes) -> None:
+        """Store an order's message under its attempt's id, or record why that is impossible."""
+        database, refusal = self._books.database, "NARR"
+        if document := await self._books.run_query(self._build_document, stop.payment, return_id):
+            now = datetime.fromtimestamp(self._clock_ms() / 1_000, self._reporter.zone)
+            try:
+                messages = await self._validator.validate([*self._validator.parse([document])], now)
+            except BadFile as error:
+                refusal = error.rejection.reason
+            else:
+                originals = await read_original_subjects(database, [messages[0].content])
+                (new,) = await asyncio.to_thread(encrypt_messages, self._vault, messages, originals)
+                await database.write_durably(self._claim, stop, replace(new, key=return_id))
+                self._on_stored()
+                return
+        if refusal != stop.payment.refusal:
+            await database.write_durably(update_payment, stop.payment, refusal=refusal)
+
+    def _claim(self, connection: Connection, stop: Stop, new: NewMessage) -> None:
+        """Store the message and its claim together. An unsigned return of the hub gives up the id,
+        and is answered as a duplicate.
+        """
+        lock_access_log_head(connection, stop.payment.bank)
+        rows = list(message_store.find_messages(connection, [new.key]).values())
+        if rows and not message_store.lock_unsigned_messages(connection, [new.key]):
+            return  # the ledger is about to show what has become of that message
+        snapshot = replace(self._books.open_snapshot(connection), vault=self._vault)
+        if not gates.claim_return(snapshot, stop) or self._has_own_message(
+            connection, stop.payment, new.key
+        ):
+            return
+        for row, message in message_store.decrypt_intact_rows(self._vault, rows):
+            if message is not None:
+                conflict_key = derive_conflict_key(derive_message_key(message), message)
+                message_store.change_key(connection, row, conflict_key)
+        message_store.delete_messages(connection, [new.key])  # an unreadable one
+        require_not_erased(connection, self._vault, new.people)
+        message_store.add_messages(connection, randbits(62), [new], self._clock_ms(), due_ms=0)
+
+    def _build_document(
+        self, snapshot: ReadSnapshot, payment: StoppedPayment, return_id: bytes
+    ) -> bytes | None:
         """Return a payment's pacs.004, or None if it cannot be returned."""
         payer = load_parties_by_account(snapshot, [payment.payer])[payment.payer]
         key = Key(Side.RECEIVED, payer.participant or 0, payment.payment)
@@ -139,7 +203,7 @@ class OrderedReturns:
         return build_return(
             source,
             self._reporter.by,
-            response_message_id(payment.digest, "return"),
+            derive_return_message_id(payment, return_id),
             datetime.fromtimestamp(now_ms // 1_000, zone),
             _choose_value_date(snapshot, payment.asset, now_ms, zone),
         )

@@ -5,11 +5,9 @@ One key of an account with signing limits may do that, so a cancellation needs n
 
 from dataclasses import dataclass
 
-from sqlalchemy import Connection, select
-
 from tallystick.network.wire.transactions import Instruction, Payment
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.database.tables.screening import BLOCKED, HITS
+from tallystick.services.compliance.stops.store import has_uncleared_hit
 from tallystick.services.sql.connections import Database
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Interim
@@ -31,15 +29,5 @@ class PendingCanceller:
         """
         if not isinstance(decode(pending.receipt.transaction), Instruction | Payment):
             return
-        if not await self.database.read(_has_uncleared_hit, pending.reference.digest):
+        if not await self.database.read(has_uncleared_hit, [pending.reference.digest]):
             await self.wallet.cancel(pending, timeout_s=timeout_s)
-
-
-def _has_uncleared_hit(connection: Connection, digest: bytes) -> bool:
-    """Return whether a hit has stopped a payment. The ledger may not have its pause yet."""
-    hits = (
-        select(HITS.c.id)
-        .join(BLOCKED, BLOCKED.c.hit == HITS.c.id)
-        .where(BLOCKED.c.digest == digest, HITS.c.state != "cleared")
-    )
-    return connection.scalar(hits.limit(1)) is not None

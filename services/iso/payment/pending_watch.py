@@ -15,10 +15,10 @@ from sqlalchemy import Executable, Table, bindparam, select
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
+from tallystick.services.compliance.stops.blocks import find_lifted_ids
 from tallystick.services.database.cursor import last_block_position
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.tables.gateway import State
-from tallystick.services.iso.screening.ledger_blocks import find_lifted_ids
 from tallystick.services.iso.store import message_store
 from tallystick.services.sql.changes import Topic
 

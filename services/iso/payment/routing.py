@@ -23,7 +23,9 @@ from tallystick.network.iso20022.values import (
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.compliance.screening.hits import ScreenedParty
 from tallystick.services.compliance.screening.requests import LOST_NAMES
-from tallystick.services.compliance.screening.stopped_payments import find_ordered_returns
+from tallystick.services.compliance.stops.decisions import Transfer
+from tallystick.services.compliance.stops.facts import read_stops
+from tallystick.services.compliance.stops.gates import find_stopped_credits
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.database.queries.name_lookup import bank_name, load_parties_by_account
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
@@ -41,8 +43,9 @@ from tallystick.services.iso.payment.payment_lookup import (
     find_settled_by_uetr,
 )
 from tallystick.services.iso.payment.payment_routes import Route
-from tallystick.services.iso.screening.delivery_gate import is_return_allowed
+from tallystick.services.iso.screening.delivery_gate import is_undelivered
 from tallystick.services.iso.screening.named_parties import extract_parties
+from tallystick.services.iso.screening.return_orders import find_obstacle, is_ordered_return
 from tallystick.services.iso.store.interbank_store import Key, Side, decrypt_messages, fetch_rows
 from tallystick.services.iso.store.own_accounts import OwnAccounts
 from tallystick.services.personal_data.identifiers import (
@@ -65,6 +68,7 @@ idle network produces a block at least once a minute.
 _BOOKS_BEHIND: Final = Verdict(
     PENDING, None, "The original payment was not found, but the books service is still catching up."
 )
+_UNDELIVERED: Final = Verdict(PENDING, None, "The original payment has not been delivered yet.")
 _OWN_CUSTOMER: Final = gateway_rejection_status(
     "AG01",
     "The creditor is a customer of this bank and has no ledger account. Book the payment in the bank's own system.",
@@ -222,13 +226,20 @@ class DirectoryRouter:
             return Verdict(PENDING, None, text)
         original = received[0]
         key = Key(Side.RECEIVED, bank, original.id)
-        credit = key, original.payer, original.position
-        if not is_return_allowed(snapshot, self._vault, self._bank, *credit):
-            return Verdict(PENDING, None, "The original payment has not been delivered yet.")
         route = Route(AccountId(original.payer), bank, original=original)
-        ordered = find_ordered_returns(snapshot.connection, self._bank, [original.id])
-        if (original.payer, original.id) in ordered:
-            return replace(route, is_ordered_return=True)
+        stopped = find_stopped_credits(snapshot.connection, self._bank, [original.id])
+        amounts = stopped.get((original.payer, original.id), [])
+        stops = read_stops(replace(snapshot, vault=self._vault), amounts)
+        for stop in stops:
+            if is_ordered_return(returned, stop.payment):
+                is_paid = stop.facts.transfer is Transfer.SETTLED
+                obstacle = None if is_paid else find_obstacle(returned, stop)
+                return obstacle or replace(route, is_ordered_return=True)
+        is_returned = any(stop.facts.transfer is Transfer.SETTLED for stop in stops)
+        if is_undelivered(snapshot, self._vault, self._bank, original):
+            if not is_returned:
+                return _UNDELIVERED
+            route = replace(route, obstacle=_UNDELIVERED)  # the route still identifies the payment
         if self.own_accounts and self.own_accounts.select_others(snapshot, [original.payee]):
             route = replace(route, obstacle=_CUSTOMER_HAS_FUNDS)
         parties: tuple[ScreenedParty, ...] = ()

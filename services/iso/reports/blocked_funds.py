@@ -9,10 +9,7 @@ from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
 from tallystick.network.proofs.governance_records import ATTESTER
 from tallystick.network.wire.transactions import Restrict
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
-from tallystick.services.compliance.screening.stopped_payments import (
-    StoppedPayment,
-    load_stopped_payments,
-)
+from tallystick.services.compliance.stops.store import StoppedPayment, load_payments
 from tallystick.services.database.blocks.decoded_transactions import SEIZE
 from tallystick.services.database.cursor import last_block_position
 from tallystick.services.database.read_snapshot import ReadSnapshot
@@ -52,7 +49,7 @@ def find_seized_payment(snapshot: ReadSnapshot, position: int) -> StoppedPayment
     blocks = snapshot.tables.controls.restrictions.c
     is_seized = STOPPED.c.digest.in_(select(blocks.reference).where(blocks.position == position))
     is_confirmed = _has_confirmed_hit(STOPPED.c.digest)
-    return next(iter(load_stopped_payments(snapshot.connection, is_seized, is_confirmed)), None)
+    return next(iter(load_payments(snapshot.connection, is_seized, is_confirmed)), None)
 
 
 def _has_confirmed_hit(digest: ColumnElement[bytes]) -> Exists:

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from sqlalchemy import Connection, Row, select
 
-from tallystick.services.compliance.screening.stopped_payments import find_stopped_payments
+from tallystick.services.compliance.stops.gates import find_stopped_credits
 from tallystick.services.database.payment_messages import (
     Delivery,
     MessageKey,
@@ -59,8 +59,8 @@ def read_message_progress(
 
 
 def _is_credited_by_hand(connection: Connection, bank: int, payment: MessageKey) -> bool:
-    stopped = find_stopped_payments(connection, bank, [payment.id]).get((payment.payer, payment.id))
-    return stopped is not None and bool(stopped.is_manual)
+    stopped = find_stopped_credits(connection, bank, [payment.id])
+    return any(item.is_manual for item in stopped.get((payment.payer, payment.id), ()))
 
 
 def _build_interbank_key(bank: int, payment: MessageKey) -> Key:

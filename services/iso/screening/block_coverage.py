@@ -19,12 +19,12 @@ from tallystick.network.proofs.receipts import INTERIM_STATUSES
 from tallystick.network.wire.bounds import PENDING_MS_MAX
 from tallystick.network.wire.errors import Refused
 from tallystick.services.compliance.screening.requests import list_gateway_accounts
+from tallystick.services.compliance.stops.blocks import LedgerRow
+from tallystick.services.compliance.stops.transfers import list_attempts_up_to, read_outcomes
 from tallystick.services.database.cursor import LedgerPosition, last_block_position
 from tallystick.services.database.read_snapshot import POLL_S, Books, ReadSnapshot
 from tallystick.services.database.tables.gaps import CARRIED_INDEX, Gap
 from tallystick.services.database.tables.screening import BLOCKED
-from tallystick.services.iso.screening.ledger_blocks import LedgerRow, read_outcomes
-from tallystick.services.iso.screening.payment_findings import list_attempts_up_to
 from tallystick.services.sql.changes import Topic
 
 WAIT_S: Final = 5.0

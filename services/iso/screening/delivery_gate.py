@@ -4,21 +4,19 @@ The gateway learns only whether it may deliver a message. One that is not screen
 same as one that a hit holds back. `services.fraud.screening.incoming_payments` is the other side.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable, Collection, Container, Sequence
+from dataclasses import dataclass, field, replace
 from functools import cache
 from typing import Any, Final, NamedTuple, TypeVar
 
 from sqlalchemy import Connection, Select, bindparam, select, update
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.compliance.cases.payment_enforcement import (
-    read_enforcement,
-    was_released_manually,
-)
-from tallystick.services.compliance.cases.unlisted_hits import LOST_DECISION, Credit, hold_credit
+from tallystick.services.compliance.cases.unlisted_hits import hold_credit
 from tallystick.services.compliance.restores.witness import RestoreWitness
+from tallystick.services.compliance.screening.credit_legs import LOST_DECISION, Credit
 from tallystick.services.compliance.screening.lists import read_current_digest
 from tallystick.services.compliance.screening.requests import (
     FOREVER_MS,
@@ -27,16 +25,18 @@ from tallystick.services.compliance.screening.requests import (
     delete_requests,
     inbound_message_key,
 )
-from tallystick.services.compliance.screening.stopped_payments import (
-    StoppedPayment,
-    find_stopped_payments,
-)
+from tallystick.services.compliance.stops import gates
+from tallystick.services.compliance.stops.decisions import Transfer
+from tallystick.services.compliance.stops.facts import Stop, read_stops
+from tallystick.services.compliance.stops.store import build_payment
 from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.queries.gaps import list_blocking_gaps
-from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
+from tallystick.services.iso.payment.payment_lookup import SettledPayment
 from tallystick.services.iso.screening.customer_sides import mark_customers
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tallystick.services.iso.screening.returned_parties import Originals, read_originals
@@ -45,7 +45,7 @@ from tallystick.services.iso.screening.unapplied_credits import (
     find_unapplied,
 )
 from tallystick.services.iso.store import interbank_store
-from tallystick.services.iso.store.interbank_store import Key, Row, State
+from tallystick.services.iso.store.interbank_store import Key, Row, Side, State
 from tallystick.services.iso.store.offer_store import fetch_offers
 from tallystick.services.personal_data.person_keys import KEY_LIST
 from tallystick.services.personal_data.vault import Vault
@@ -65,6 +65,8 @@ class InboundMessage(NamedTuple):
 
     row: Row
     payment: AnnouncedPayment
+    reference: bytes | None = None
+    """That of its stopped amount, whose release the delivery must claim."""
 
     @property
     def request_key(self) -> bytes:
@@ -138,70 +140,73 @@ class DeliveryGate:
 
         One without a request, as stored by a gateway without `hold_back_hits`, gets one now.
         """
-        connection = snapshot.connection
-        results = self._read_results(connection, messages)
-        screened, withheld = ScreenedMessages(), []
+        results = self._read_results(snapshot.connection, messages)
+        clear = [message for message in messages if results.get(message.request_key)]
+        screened, unrequested = ScreenedMessages(), []
+        stops = self._read_stops(snapshot, messages)
+        disturbed = self._read_disturbed_credits(snapshot, clear, stops)
         for message in messages:
-            if results.get(message.request_key):
-                screened.clear.append(message)
-            else:
-                withheld.append(message)
-        ids = (message.payment.payment for message in messages)
-        stopped = find_stopped_payments(connection, self._bank, ids)
-        for message in list(screened.clear):
-            payment = stopped.get((message.payment.payer, message.payment.payment))
-            if payment is not None and payment.is_manual:
-                screened.clear.remove(message)
-                screened.superseded.append(message)
-                screened.withheld.append(message)
-        unrequested = []
-        for message in withheld:
-            payment = stopped.get((message.payment.payer, message.payment.payment))
-            if payment is not None and payment.state == "returned":
+            key = message.request_key
+            stop, is_clear = stops.get(key), results.get(key)
+            if key in disturbed:
+                credit, stop = disturbed[key]
+                if _has_lost_hit(stop):
+                    screened.blocked.append(credit)
+            if stop and stop.facts.transfer is Transfer.SETTLED:
                 screened.returned.append(message)
-            elif message.request_key not in results:
+            elif stop and stop.facts.is_released and stop.facts.is_manual:
+                screened.superseded.append(message)
+            elif is_clear and key not in disturbed and (stop is None or gates.may_release(stop)):
+                screened.clear.append(message._replace(reference=stop and stop.payment.digest))
+                continue
+            elif key not in results:
                 unrequested.append(message)
-            elif message.row.state is State.WITHHELD:
+            elif message.row.state is State.WITHHELD and key not in disturbed:
                 continue
             screened.withheld.append(message)
         screened.missing_requests.extend(self._rebuild_requests(snapshot, unrequested).values())
-        self._compare_with_ledger(snapshot, screened)
         return screened
 
-    def _compare_with_ledger(self, snapshot: ReadSnapshot, screened: ScreenedMessages) -> None:
-        """Withhold the messages whose money is returned, blocked or credited by hand, which a
-        restored store may not know.
+    def _read_stops(
+        self, snapshot: ReadSnapshot, messages: Sequence[InboundMessage]
+    ) -> dict[bytes, Stop]:
+        """Return the stopped amounts that these messages announce, by request key."""
+        ids = (message.payment.payment for message in messages)
+        stopped = gates.find_stopped_credits(snapshot.connection, self._bank, ids)
+        payments = [
+            payment
+            for _, item, _ in messages
+            for payment in stopped.get((item.payer, item.payment), ())
+            if (payment.account, payment.asset) == (item.payee, item.asset)
+        ]
+        stops = read_stops(replace(snapshot, vault=self._vault), payments) if payments else ()
+        return {stop.request_key: stop for stop in stops}
+
+    def _read_disturbed_credits(
+        self, snapshot: ReadSnapshot, clear: Sequence[InboundMessage], stops: Container[bytes]
+    ) -> dict[bytes, tuple[Credit, Stop]]:
+        """Return, by request key, the credits without a stop that the ledger shows as returned,
+        blocked or credited by hand, or that a gap may hide. A restored store may not know.
         """
-        messages = {item.request_key: item for item in screened.clear}
-        commitments = [message.row.root for message in messages.values()]
-        for credit in find_disturbed_credits(snapshot, self._bank, commitments):
-            digest, payee, id_, *_ = blocked = credit.blocked
-            if (message := messages.get(inbound_message_key(credit.payer, id_))) is None:
-                continue
-            terms = blocked.asset, blocked.amount_minor, blocked.attested_ms
-            payment = StoppedPayment(
-                digest, self._bank, payee, credit.payer, id_, *terms, "returning"
+        roots = {item.request_key: item.row.root for item in clear if item.request_key not in stops}
+        disturbed = {}
+        for credit in find_disturbed_credits(snapshot, self._bank, list(roots.values())):
+            (stop,) = read_stops(
+                snapshot, [build_payment(self._bank, credit.blocked, credit.payer)]
             )
-            ledger = read_enforcement(snapshot, payment)
-            is_blocked = not ledger.hits and (
-                ledger.blocked_minor
-                or ledger.seized_minor
-                or was_released_manually(snapshot, payment)
-            )
-            gaps = list_blocking_gaps(snapshot, payee, decode_position(credit.position).height)
-            if ledger.outcome == "settled":
-                screened.returned.append(message)
-            elif is_blocked:
-                screened.blocked.append(credit)
-            elif ledger.outcome != "pending" and not gaps:
-                continue
-            screened.withheld.append(messages.pop(message.request_key))
-            screened.clear.remove(message)
+            height = decode_position(credit.position).height
+            has_gap = list_blocking_gaps(snapshot, stop.payment.account, height)
+            has_return = stop.facts.transfer is not Transfer.NONE
+            if stop.request_key in roots and (has_return or has_gap or _has_lost_hit(stop)):
+                disturbed[stop.request_key] = credit, stop
+        return disturbed
 
     def withhold(self, connection: Connection, screened: ScreenedMessages) -> None:
         """Keep the withheld messages and their requests beyond their deadlines. A returned or
         superseded one is final.
         """
+        if any(message.reference for message in screened.clear):  # before any row, as decisions do
+            lock_access_log_head(connection, self._bank)
         for credit in screened.blocked:
             reason = "The ledger shows that this amount was blocked, but its hit is missing."
             hold_credit(connection, self._vault, credit, LOST_DECISION, reason)
@@ -221,16 +226,26 @@ class DeliveryGate:
         )
 
     def mark_delivered(
-        self, connection: Connection, keys: Collection[Key], clear: Sequence[InboundMessage]
+        self,
+        connection: Connection,
+        books: Books,
+        keys: Collection[Key],
+        clear: Sequence[InboundMessage],
     ) -> bool:
         """Mark messages as delivered, and delete the requests of those in `clear`. Return False
         instead if one of them is no longer clear, because the lists or the hits have changed.
         """
         delivered = set(keys)
         screened = {item.row.key: item for item in clear if item.row.key in delivered}
+        if references := [item.reference for item in screened.values() if item.reference]:
+            lock_access_log_head(connection, self._bank)
         results = self._read_results(connection, list(screened.values()), should_lock=True)
         if not all(results.get(message.request_key) for message in screened.values()):
             return False
+        if references:
+            snapshot = replace(books.open_snapshot(connection), vault=self._vault)
+            if not gates.claim_release(snapshot, self._bank, references, unix_ms()):
+                return False
         delete_requests(connection, list(results))
         interbank_store.mark_delivered(connection, list(screened), is_screened=True)
         interbank_store.mark_delivered(connection, [*delivered - {*screened}], is_screened=False)
@@ -318,18 +333,25 @@ def _select_withheld() -> Select[Any]:
     )
 
 
-def is_return_allowed(
-    snapshot: ReadSnapshot, vault: Vault, bank: int, key: Key, payer: bytes, position: int
+def _has_lost_hit(stop: Stop) -> bool:
+    """Return whether a credit without a stop is blocked, seized or was credited by hand."""
+    facts = stop.facts
+    return facts.transfer is not Transfer.SETTLED and bool(facts.blocked_minor or facts.is_manual)
+
+
+def is_undelivered(
+    snapshot: ReadSnapshot, vault: Vault, bank: int, original: SettledPayment
 ) -> bool:
-    """Return whether a received payment is not held back, or officers have ordered its return."""
+    """Return whether the payment hub lacks a received payment, so that it cannot return it."""
     connection = snapshot.connection
-    payment = find_stopped_payments(connection, bank, [key.id]).get((payer, key.id))
-    if payment is not None:
-        return payment.state not in ("held", "returning")
-    if find_unapplied(snapshot, vault, bank, [position]):
-        return False
-    is_undelivered = connection.scalar(select(PASSED.c.until_ms).filter_by(key=key.raw))
-    return not (is_undelivered and find_withheld(connection, bank, [key]))
+    stopped = gates.find_stopped_credits(connection, bank, [original.id])
+    if payments := stopped.get((original.payer, original.id)):
+        return any(payment.released_ms is None for payment in payments)
+    if find_unapplied(snapshot, vault, bank, [original.position]):
+        return True
+    key = Key(Side.RECEIVED, original.payer_bank or 0, original.id)
+    is_open = connection.scalar(select(PASSED.c.until_ms).filter_by(key=key.raw))
+    return bool(is_open and find_withheld(connection, bank, [key]))
 
 
 def keep_requests(connection: Connection, messages: Sequence[InboundMessage]) -> None:

@@ -16,18 +16,18 @@ from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.errors import Refused
 from tallystick.services.compliance.restores.dormant_hits import wake_hits
 from tallystick.services.compliance.screening.lists import list_versions
-from tallystick.services.database.read_snapshot import Books
-from tallystick.services.database.tables.ledger import id_suffix
+from tallystick.services.compliance.stops import gates
+from tallystick.services.compliance.stops.signatures import LogSignatures
+from tallystick.services.compliance.stops.transfers import list_attempts_up_to
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.messages.execution_dates import value_date
 from tallystick.services.iso.messages.payment_status import (
     BLOCKED,
     Verdict,
     recorded_rejection_status,
 )
-from tallystick.services.iso.screening import payment_findings
 from tallystick.services.iso.screening.block_coverage import Coverage, CoverageCheck, Failure
-from tallystick.services.iso.screening.ledger_blocks import PaymentBlocks, read_payment_blocks
-from tallystick.services.iso.screening.payment_findings import PaymentHit
+from tallystick.services.iso.screening.missing_results import MissingResults, find_missing_results
 from tallystick.services.iso.screening.screener import MessageScreening
 from tallystick.services.iso.status.refunds import (
     Screening,
@@ -107,7 +107,12 @@ class RefundGate:
             rejection = _name_originator(rejections[row.key], refusals.get(row.key))
             is_instant = self._is_instant(row, message)
             finding = findings[row.key]._replace(is_in_gap=coverage.get(row.key) is Coverage.GAP)
-            statuses[row.number] = decide_refund(rejection, finding, is_instant)
+            status = decide_refund(rejection, finding, is_instant)
+            if status is rejection and finding.unreleased:
+                write = self.books.database.write_durably
+                if not await write(self._claim_release, finding.unreleased):
+                    status = decide_refund(rejection, Screening(is_screened=False), is_instant)
+            statuses[row.number] = status
             if is_instant and statuses[row.number].status == BLOCKED:
                 self.screening.debtors.may_have_stops = True  # even if `instant` is off by now
         return statuses
@@ -119,11 +124,11 @@ class RefundGate:
         def suspend(connection: Connection, findings: Mapping[bytes, Screening]) -> None:
             # This locks the rows, so a decision is either visible below or makes them due later.
             message_store.reschedule(connection, [row.number for row in rows], recheck_ms)
-            hits = payment_findings.read_payment_hits(connection, self.payer, keys)
+            hits = gates.read_payment_hits(connection, self.payer, keys)
             for row in rows:
                 finding = findings[row.key]
                 is_uncleared = any(hit.state != "cleared" for hit in hits[row.key])
-                if is_uncleared or finding.is_seized or finding.has_lost_hit:
+                if is_uncleared or finding.is_seized or finding.is_blocked:
                     withheld_rejections.suspend_message(connection, row.number)
 
         await self.books.database.write(suspend, await self._read_findings(keys, ()))
@@ -156,7 +161,7 @@ class RefundGate:
     def _describe_failure(
         self, row: MessageRow, message: Message | None, rejection: Verdict
     ) -> Failure:
-        is_later_attempt = len(payment_findings.list_attempts_up_to(row.key)) > 1
+        is_later_attempt = len(list_attempts_up_to(row.key)) > 1
         may_be_ordered = is_later_attempt or not rejection.is_from_marker
         failure = Failure(may_be_ordered, is_resolved=row.is_resolved_as_paid is False)
         if message is not None and not message.payment_faults:
@@ -196,68 +201,65 @@ class RefundGate:
     ) -> None:
         """Request screening, unless the worker or a status request has just done so."""
         withheld_rejections.lock_messages(connection, [row.number for row, _ in payments])
-        missing = payment_findings.find_missing_results(
-            connection, self.vault, self.bank, self.payer, rejections
-        )
+        missing = find_missing_results(connection, self.vault, self.bank, self.payer, rejections)
         new = [payment for payment in payments if payment[0].key in missing.unrequested]
         self.screening.replace_attempts(connection, self.payer, new)
 
-    async def _find_missing_results(
-        self, rejections: Mapping[bytes, Verdict]
-    ) -> payment_findings.MissingResults:
+    async def _find_missing_results(self, rejections: Mapping[bytes, Verdict]) -> MissingResults:
         return await self.books.database.read(
-            payment_findings.find_missing_results, self.vault, self.bank, self.payer, rejections
+            find_missing_results, self.vault, self.bank, self.payer, rejections
         )
 
     async def _read_findings(
         self, ids: Collection[bytes], unscreened: Collection[bytes]
     ) -> dict[bytes, Screening]:
         read = self.books.database.read
-        hits = await read(payment_findings.read_payment_hits, self.payer, ids)
+        hits = await read(gates.read_payment_hits, self.payer, ids)
         if dormant := {hit.id for group in hits.values() for hit in group if hit.is_dormant}:
             await self.books.database.write(wake_hits, self.vault, self.bank, dormant, unix_ms())
         await self.screening.report_unpaid(self.payer, [id_ for id_ in ids if hits[id_]])
-        valid_ids = set[bytes]()
-        if cleared := {
-            hit.id for group in hits.values() for hit in group if hit.state == "cleared"
-        }:
-            valid_ids = await read(
-                payment_findings.find_valid_clearances, self.vault, self.bank, cleared
-            )
-        blocks = await self._read_blocks(hits)
+        cleared = {hit.id for group in hits.values() for hit in group if hit.state == "cleared"}
+        if cleared:
+            cleared -= await read(LogSignatures(self.vault).find_unsigned_hits, self.bank, cleared)
         return {
-            id_: _combine_findings(hits[id_], valid_ids, blocks[id_], id_ not in unscreened)
-            for id_ in ids
+            id_: Screening(
+                is_screened=id_ not in unscreened and not facts.is_in_doubt,
+                has_open_hit=any(
+                    hit.state != "confirmed" and hit.id not in cleared for hit in hits[id_]
+                ),
+                has_confirmed_hit=facts.has_confirmed_hit,
+                is_seized=facts.is_seized,
+                has_lost_hit=facts.has_lost_hit,
+                is_blocked=facts.is_blocked,
+                unreleased=facts.unreleased,
+            )
+            for id_, facts in (await self._read_refund_facts(hits)).items()
         }
 
-    async def _read_blocks(
-        self, hits: Mapping[bytes, Sequence[PaymentHit]]
-    ) -> dict[bytes, PaymentBlocks]:
+    async def _read_refund_facts(
+        self, hits: Mapping[bytes, Sequence[gates.PaymentHit]]
+    ) -> dict[bytes, gates.RefundFacts]:
+        def read_facts(snapshot: ReadSnapshot) -> dict[bytes, gates.RefundFacts]:
+            snapshot = replace(snapshot, vault=self.vault)
+            return gates.read_refund_facts(snapshot, self.bank, self.payer, hits)
+
         try:
-            return await self.books.run_query(read_payment_blocks, self.payer, hits)
+            return await self.books.run_query(read_facts)
         except Refused:  # the books are not ready
-            may_have_blocks = any(hits.values()) or await self._has_lists()
-            return dict.fromkeys(hits, PaymentBlocks((), is_complete=not may_have_blocks))
+            is_in_doubt = any(hits.values()) or await self._has_lists()
+            return {
+                id_: gates.RefundFacts(
+                    any(hit.state == "confirmed" for hit in hits[id_]), is_in_doubt=is_in_doubt
+                )
+                for id_ in hits
+            }
+
+    def _claim_release(self, connection: Connection, digests: Sequence[bytes]) -> bool:
+        snapshot = replace(self.books.open_snapshot(connection), vault=self.vault)
+        return gates.claim_release(snapshot, self.bank, digests, unix_ms())
 
     def _is_instant(self, row: MessageRow, message: Message | None) -> bool:
         return message is not None and self.screening.is_instant(row, message)
-
-
-def _combine_findings(
-    hits: Sequence[PaymentHit], cleared_ids: set[bytes], ledger: PaymentBlocks, has_result: bool
-) -> Screening:
-    """A lift releases a payment only from the hits that were confirmed before it."""
-    lifted_ms = min((block.lifted_ms for block in ledger.blocks), default=0)
-    blocked_digests = {block.digest_end for block in ledger.blocks if not block.lifted_ms}
-    return Screening(
-        is_screened=has_result and ledger.is_complete,
-        has_open_hit=any(hit.state != "confirmed" and hit.id not in cleared_ids for hit in hits),
-        has_confirmed_hit=any(
-            hit.state == "confirmed" and (hit.decided_ms or math.inf) >= lifted_ms for hit in hits
-        ),
-        is_seized=any(block.is_seized for block in ledger.blocks),
-        has_lost_hit=bool(blocked_digests - {id_suffix(hit.digest) for hit in hits}),
-    )
 
 
 def _name_originator(rejection: Verdict, refusal: PeerRefusal | None) -> Verdict:

@@ -10,7 +10,7 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import derive_return_ids, ids_for_uetr, parse_uetr_id
 from tallystick.services.compliance.screening.hits import ScreenedParty
 from tallystick.services.compliance.screening.requests import LOST_NAMES
-from tallystick.services.compliance.screening.stopped_payments import find_ordered_returns
+from tallystick.services.compliance.stops.gates import find_ordered_returns
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.ledger import define_generation_tables, id_suffixes
 from tallystick.services.database.tables.permanent import GENERATIONS

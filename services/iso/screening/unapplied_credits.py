@@ -10,13 +10,15 @@ from functools import lru_cache
 from sqlalchemy import ColumnElement, Table, exists, or_, select
 
 from tallystick.services.compliance.alerts import AlertSource, derive_storage_key
-from tallystick.services.compliance.cases.credit_legs import (
+from tallystick.services.compliance.cases.unlisted_hits import build_alert_key
+from tallystick.services.compliance.screening.credit_legs import (
+    NO_MESSAGE,
+    Credit,
     CreditLeg,
     build_credits,
     match_messages,
     read_credit_legs,
 )
-from tallystick.services.compliance.cases.unlisted_hits import NO_MESSAGE, Credit, build_alert_key
 from tallystick.services.database.cursor import first_block_position
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.alerts import ALERTS
@@ -63,7 +65,7 @@ def find_unapplied(
     if search is None or search.exempt_banks is None:
         return {}
     query = (
-        select(*ALERTS.c["key", "source", "digest", "position"], STOPPED.c.state)
+        select(*ALERTS.c["key", "source", "digest", "position"], STOPPED.c.released_ms)
         .outerjoin(STOPPED, STOPPED.c.digest == ALERTS.c.digest)
         .where(ALERTS.c.source.in_(list(map(str, AlertSource))), ALERTS.c.position.in_(positions))
         .where(ALERTS.c.bank == bank, ALERTS.c.digest.is_not(None))
@@ -73,7 +75,7 @@ def find_unapplied(
         for row in connection.execute(query)
         if row.key == derive_storage_key(bank, row.source, build_alert_key(NO_MESSAGE, row.digest))
     ]
-    unreleased = {row.position for row in alerts if row.state != "released"}
+    unreleased = {row.position for row in alerts if row.released_ms is None}
     unchecked = {position for position in positions if position > search.position}
     unchecked -= {row.position for row in alerts}
     is_candidate = snapshot.tables.payments.c.position.in_(unreleased | unchecked)

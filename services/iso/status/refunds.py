@@ -4,6 +4,7 @@ RJCT then says both that the payment will never settle, which `comparison` has p
 customer may have the money back. `screening.refund_gate` gathers the facts.
 """
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -42,6 +43,10 @@ class Screening(NamedTuple):
     """Whether the ledger blocks its amount, and no hit on that transaction is on record."""
     is_in_gap: bool = False
     """Whether a gap in the books may hide a block or a seizure of its amount."""
+    is_blocked: bool = False
+    """Whether the ledger still blocks its amount, which reviewers could then seize."""
+    unreleased: Sequence[bytes] = ()
+    """The references of its stopped amounts, whose release must be recorded before RJCT."""
 
     @property
     def is_stopped(self) -> bool:
@@ -51,7 +56,7 @@ class Screening(NamedTuple):
     @property
     def awaits_officers(self) -> bool:
         """Whether only a decision on a hit or a block can allow a refund."""
-        return self.is_stopped or self.has_lost_hit
+        return self.is_stopped or self.has_lost_hit or self.is_blocked
 
 
 def decide_refund(rejection: Verdict, screening: Screening, is_instant: bool) -> Verdict:
@@ -59,6 +64,8 @@ def decide_refund(rejection: Verdict, screening: Screening, is_instant: bool) ->
     if screening.is_screened and not screening.is_stopped:
         if screening.has_lost_hit:
             return Verdict(BLOCKED, rejection=rejection)
+        if screening.is_blocked:
+            return Verdict(BLOCKED, rejection=rejection) if is_instant else HELD
         if screening.is_in_gap and is_instant:
             return Verdict(BLOCKED, rejection=rejection, is_unverifiable=True)
         return _AWAITS_GAP if screening.is_in_gap else rejection

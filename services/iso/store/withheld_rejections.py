@@ -1,7 +1,7 @@
 """Stores what the gateway needs while it withholds a payment's RJCT.
 
 A message with BLCK stays open, because an RJCT may follow. It is not due, and so not in the
-backlog, until a decision on one of its hits makes it due (`compliance.screening.gateway_wakeups`).
+backlog, until a decision on one of its hits makes it due (`compliance.stops.store`).
 """
 
 from collections.abc import Mapping, Sequence

@@ -148,7 +148,9 @@ class CaseStoppedPayment(Struct, frozen=True, kw_only=True):
     exponent: int
     amount_minor: Minor
     state: str
-    """`stopped`, `held`, `released`, `returning`, `return_due`, `return_sent` or `returned`."""
+    """`stopped`, `held`, `released`, `returning`, `return_sent` or `returned`."""
+    phase: str
+    """The exact state, such as `blocking`, `needs_lift` or `conflict`."""
     status: str
     outstanding: str | None
     """The step still pending on the ledger, and why. Unless waived, it keeps the case open."""

@@ -4,6 +4,7 @@ from typing import Final, NamedTuple
 
 from tallystick.services.compliance.cases.store import EventKind
 from tallystick.services.compliance.cases.views import CaseFile
+from tallystick.services.compliance.stops.decisions import Phase
 
 WAIT_MS_MAX: Final = 5 * 60_000
 """After this long, a step counts as stuck, so that an outage cannot keep a case open."""
@@ -32,7 +33,7 @@ def assess_progress(case: CaseFile, now_ms: int) -> Progress:
     steps = {
         payment.reference: payment.is_in_progress
         for payment in case.stopped_payments
-        if payment.outstanding and not payment.is_waived
+        if payment.outstanding and not payment.is_waived and payment.phase is not Phase.NEEDS_LIFT
     }
     for hit in case.hits:
         if hit.state == "confirmed" and hit.unfrozen and hit.freeze_state != "declined":

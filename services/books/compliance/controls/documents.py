@@ -2,7 +2,7 @@
 schema.
 """
 
-from typing import Annotated, TypeAlias, get_args
+from typing import Annotated, TypeAlias
 
 from msgspec import Struct
 
@@ -16,7 +16,6 @@ from tallystick.network.proofs.history_entries import (
     openapi_enum,
 )
 from tallystick.services.database.view_models import AsOf
-from tallystick.wallet.core.reserve_steps import Clearance
 
 Action: TypeAlias = Annotated[str, openapi_enum(*DECISIONS)]
 
@@ -156,16 +155,6 @@ class Customer(Struct, frozen=True, kw_only=True):
     customer: Hex | None
     """The customer's pseudonym; null if the account is not linked."""
     accounts: list[Hex]
-    as_of: AsOf
-
-
-class WithdrawalClearance(Struct, frozen=True, kw_only=True):
-    """The screening of a payment to an issuer's account."""
-
-    clearance: Annotated[str, openapi_enum(*get_args(Clearance))]
-    """`blocked` includes a seizure. `pending` awaits a result or a decision. `unscreened` has no
-    hit, and no message that will be screened.
-    """
     as_of: AsOf
 
 

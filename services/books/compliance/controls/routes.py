@@ -34,7 +34,6 @@ from tallystick.services.books.api.struct_models import Model
 from tallystick.services.books.api.table_export import EXPORTS
 from tallystick.services.books.compliance.controls import documents
 from tallystick.services.compliance import restrictions
-from tallystick.services.compliance.cases.withdrawal_clearance import read_clearance
 from tallystick.services.compliance.limits.incoming_findings import list_incoming_findings
 from tallystick.services.compliance.limits.limit_replay import Difference, replay_change
 from tallystick.services.compliance.restrictions import find_customer
@@ -150,25 +149,6 @@ async def get_customer(request: web.Request) -> documents.Customer:
         return build_document(documents.Customer, snapshot, customer=pseudonym, accounts=accounts)
 
     return await run_query(request, load_customer, get_viewer(request))
-
-
-@ROUTES.add(
-    "withdrawal",
-    "GET /v1/accounts/{account}/withdrawals/{place}",
-    INSTITUTIONS,
-    query=MIN_HEIGHT_PARAM,
-)
-async def get_withdrawal(request: web.Request) -> documents.WithdrawalClearance:
-    """Check whether screening lets the reserve service pay out a payment to its account."""
-    account = parse_path_bytes(request, "account", 20)
-    position = parse_position(request.match_info["place"]).position
-
-    def load_clearance(snapshot: ReadSnapshot, viewer: Viewer) -> documents.WithdrawalClearance:
-        require_readable_account(snapshot, viewer, account)
-        clearance = read_clearance(snapshot, account, position)
-        return build_document(documents.WithdrawalClearance, snapshot, clearance=clearance)
-
-    return await run_query(request, load_clearance, get_viewer(request))
 
 
 @ROUTES.add(

@@ -6,7 +6,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from tallystick.services.books.index.projection import controls
-from tallystick.services.compliance.cases.unlisted_hits import NO_MESSAGE, Credit, hold_credit
+from tallystick.services.compliance.cases.unlisted_hits import hold_credit
+from tallystick.services.compliance.screening.credit_legs import NO_MESSAGE, Credit
 from tallystick.services.compliance.screening.hits import BlockedPayment
 from tallystick.services.fraud.screening import incoming_payments, pending_sweep
 from tallystick.services.fraud.screening.pending_sweep import search_pending_hits

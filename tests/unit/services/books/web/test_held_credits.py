@@ -15,13 +15,13 @@ from tallystick.services.books.backup.screening_state import (
     merge_screening_state,
     read_lists_and_hits,
 )
-from tallystick.services.compliance.cases.stopped_payment_queries import describe_screening
+from tallystick.services.compliance.cases.case_payments import describe_screening
 from tallystick.services.compliance.restores.reopening import reopen_decisions
-from tallystick.services.compliance.screening.records import SCREENING_RECORDS
 from tallystick.services.compliance.screening.requests import (
     delete_requests,
     inbound_message_key,
 )
+from tallystick.services.compliance.stops.erasure import SCREENING_RECORDS
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.database.tables.screening import BLOCKED, HITS, LOG, STOPPED
 from tallystick.services.database.visibility import Viewer

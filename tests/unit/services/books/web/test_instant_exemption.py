@@ -9,9 +9,9 @@ from tallystick.services.compliance.screening.hits import (
     FROZEN_CUSTOMER,
     ScreenedParty,
     add_hit,
-    confirm_hit,
 )
 from tallystick.services.compliance.screening.requests import delete_requests, inbound_message_key
+from tallystick.services.compliance.stops.orders import confirm_hit
 from tallystick.services.fraud.screening.embargoes import replace_embargoes
 from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
 from tallystick.services.fraud.screening.list_import import import_list

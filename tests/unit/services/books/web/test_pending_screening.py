@@ -20,8 +20,8 @@ from tallystick.services.compliance.restores.reopening import reopen_decisions
 from tallystick.services.compliance.screening import requests
 from tallystick.services.compliance.screening.hits import ScreenedParty
 from tallystick.services.compliance.screening.lists import mark_lists_for_reimport
-from tallystick.services.compliance.screening.records import _list_retention_records
-from tallystick.services.compliance.screening.stopped_payments import find_ordered_returns
+from tallystick.services.compliance.stops.erasure import _list_retention_records
+from tallystick.services.compliance.stops.gates import find_ordered_returns
 from tallystick.services.database.store.customer_payments import (
     CustomerPayment,
     add_customer_payments,

@@ -15,9 +15,10 @@ from tallystick.services.compliance.cases.closing import close_cleared_cases
 from tallystick.services.compliance.cases.customer_freezes import read_freezes
 from tallystick.services.compliance.cases.freezes import freeze_reference, read_credit_freezes
 from tallystick.services.compliance.restrictions import find_active_restrictions
-from tallystick.services.compliance.screening.stopped_payments import update_payment
+from tallystick.services.compliance.stops.decisions import Step
+from tallystick.services.compliance.stops.facts import CONTROL_VALID_MS
+from tallystick.services.compliance.stops.store import update_payment
 from tallystick.services.database.visibility import Viewer
-from tallystick.services.fraud.screening.enforcement import VALID_MS
 from tallystick.services.iso.payment import free_capacity
 from tests.books.ledgers import ALDER
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
@@ -53,7 +54,7 @@ def gateway(tmp_path_factory):
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(blocked_amounts, "_write_bucket", lambda *_: None)
             gateway.forgotten = gateway.receive(FORGOTTEN)
-        gateway.work(rounds=1, pause_ms=VALID_MS)
+        gateway.work(rounds=1, pause_ms=CONTROL_VALID_MS)
         assert gateway.read_blocked_minor(gateway.forgotten.raw) == 0
         gateway.ledger.upgrade_to()
         gateway.bank.restart_service()
@@ -76,7 +77,7 @@ def test_release_waits_for_a_block_whose_outcome_is_unknown(gateway, monkeypatch
         raise OperationalError("no validator responded")
 
     bank.import_name(name)
-    monkeypatch.setattr(bank.enforcement._blocking, "_submit", delay)
+    monkeypatch.setattr(bank.enforcement, "_submit", delay)
     incoming = gateway.announce(name)
     gateway.scenario.seal("received", incoming.raw)
     with pytest.raises(OperationalError):
@@ -88,7 +89,7 @@ def test_release_waits_for_a_block_whose_outcome_is_unknown(gateway, monkeypatch
     gateway.work()
     assert (gateway.read_blocked_minor(incoming.raw), gateway.is_delivered(incoming)) == (0, False)
     assert gateway.run(bank._submit(delayed)) == [None]
-    gateway.work(pause_ms=VALID_MS)
+    gateway.work(pause_ms=CONTROL_VALID_MS)
     assert (gateway.read_blocked_minor(incoming.raw), gateway.is_delivered(incoming)) == (0, True)
 
 
@@ -138,7 +139,7 @@ def test_obstructed_block_stops_a_customers_debits_until_reviewers_lift_that(
     bank.decide(name, "clear_hit")
     if not is_full:
         lift_block(gateway, scenario.digest(incoming.raw), customer)
-    gateway.work(pause_ms=VALID_MS)
+    gateway.work(pause_ms=CONTROL_VALID_MS)
     assert gateway.is_delivered(incoming)
     gateway.run(close_cleared_cases(gateway.harness.books, 2**60))
     assert "keeps the case open" in gateway.close_case(name, "false_positive").text
@@ -149,14 +150,15 @@ def test_obstructed_block_stops_a_customers_debits_until_reviewers_lift_that(
 
 
 def test_step_is_dropped_if_another_instance_has_sent_a_block_meanwhile(gateway, monkeypatch):
-    name, blocking = "Liv Marrowgate", gateway.bank.enforcement._blocking
+    name, blocking = "Liv Marrowgate", gateway.bank.enforcement._stops
     store_steps = blocking._store_steps
 
-    def overtake(connection, bank, plans, drafts):
-        for payment, draft in drafts.items():
-            update_payment(connection, payment, sent_until_ms=draft.valid_until_ms)
+    def overtake(connection, stops, *arguments):
+        until_ms = gateway.ledger.now_ms + CONTROL_VALID_MS
+        for stop in (stop for stop in stops if stop.step is Step.BLOCK):
+            update_payment(connection, stop.payment, sent_until_ms=until_ms, sent_blocks=1)
         monkeypatch.undo()
-        return store_steps(connection, bank, plans, drafts)
+        return store_steps(connection, stops, *arguments)
 
     gateway.bank.import_name(name)
     incoming = gateway.announce(name)

@@ -13,10 +13,11 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.sync.gap_filler import GapFiller
+from tallystick.services.compliance.stops.blocks import find_lifted_ids
+from tallystick.services.compliance.stops.gates import read_refund_facts
 from tallystick.services.database.tables.screening import BLOCKED
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.screening import block_coverage
-from tallystick.services.iso.screening.ledger_blocks import find_lifted_ids, read_payment_blocks
 from tests.books.base_states import skip_to_base_state
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER
@@ -164,11 +165,11 @@ def test_reading_a_block_takes_no_more_steps_among_20_000(gateway, monkeypatch):
 
     def count_steps(snapshot):
         steps, driver = [], snapshot.connection.connection.driver_connection
-        read_payment_blocks(snapshot, gateway.account.account, hits)  # prepares the statements
+        read_refund_facts(snapshot, ALDER, gateway.account.account, hits)  # prepares the statements
         driver.set_progress_handler(lambda: steps.append(1), 1)
-        results = read_payment_blocks(snapshot, gateway.account.account, hits)
+        results = read_refund_facts(snapshot, ALDER, gateway.account.account, hits)
         driver.set_progress_handler(None, 0)
-        assert [len(result.blocks) for result in results.values()] == [1, 1]
+        assert [result.has_lost_hit for result in results.values()] == [True, True]
         return len(steps), snapshot.tables.controls.restrictions
 
     def add_blocks(connection):

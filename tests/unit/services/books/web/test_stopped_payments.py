@@ -15,15 +15,15 @@ from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.compliance.cases import progress
 from tallystick.services.compliance.restores.reopening import reopen_decisions
-from tallystick.services.compliance.screening.hits import clear_hit, confirm_hit
-from tallystick.services.compliance.screening.records import _erase_screening_data
+from tallystick.services.compliance.stops.blocks import find_lifted_ids
+from tallystick.services.compliance.stops.erasure import _erase_screening_data
+from tallystick.services.compliance.stops.orders import clear_hit, confirm_hit
 from tallystick.services.database.tables.screening import BLOCKED, HITS
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.screening.administration import read_bank_status
 from tallystick.services.fraud.screening.late_screening import screen_ordered_payments
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.payment.pending_watch import PendingWatch
-from tallystick.services.iso.screening.ledger_blocks import find_lifted_ids
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank

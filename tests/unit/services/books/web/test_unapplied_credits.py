@@ -8,17 +8,18 @@ import pytest
 from sqlalchemy import delete, update
 
 from tallystick.network.proofs.uetr_ids import derive_payment_id
-from tallystick.services.compliance.cases.credit_legs import build_credits, read_credit_legs
-from tallystick.services.compliance.cases.unlisted_hits import (
+from tallystick.services.compliance.cases.unlisted_hits import hold_credit
+from tallystick.services.compliance.screening.credit_legs import (
     NO_MESSAGE,
+    build_credits,
     derive_hit_id,
-    hold_credit,
+    read_credit_legs,
 )
-from tallystick.services.compliance.screening.hits import clear_hit
 from tallystick.services.compliance.screening.requests import (
     delete_requests,
     inbound_message_key,
 )
+from tallystick.services.compliance.stops.orders import clear_hit
 from tallystick.services.database.payment_messages import Delivery, MessageKey
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
@@ -197,7 +198,7 @@ def test_message_is_not_delivered_after_a_release_for_crediting_by_hand(gateway,
 def test_release_for_crediting_by_hand_survives_a_restore(tmp_path, has_hit):
     def restore(connection):
         connection.execute(update(HITS).values(state="open"))
-        connection.execute(update(STOPPED).values(state="held", is_manual=None, due_ms=0))
+        connection.execute(update(STOPPED).values(released_ms=None, is_manual=None, due_ms=0))
         for table in () if has_hit else (HITS, BLOCKED, STOPPED, ALERTS):
             connection.execute(delete(table))
 

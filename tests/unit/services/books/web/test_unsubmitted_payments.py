@@ -7,8 +7,8 @@ import pytest
 from sqlalchemy import delete, insert, select
 
 from tallystick.network.proofs.uetr_ids import derive_payment_id
-from tallystick.services.compliance.screening.hits import clear_hit
 from tallystick.services.compliance.screening.requests import LOST_NAMES
+from tallystick.services.compliance.stops.orders import clear_hit
 from tallystick.services.database.tables.gateway import MESSAGES
 from tallystick.services.database.tables.interbank import HUB_CARDS, PASSED
 from tallystick.services.fraud.screening.signature_check import NotSigned

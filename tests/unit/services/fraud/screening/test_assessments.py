@@ -23,7 +23,7 @@ from tallystick.network.wire.transactions.controls import (
 )
 from tallystick.network.wire.transactions.envelope import NO_ACCOUNT
 from tallystick.network.wire.transactions.instructions import Leg
-from tallystick.services.compliance.screening.hits import confirm_hit
+from tallystick.services.compliance.stops.orders import confirm_hit
 from tallystick.services.fraud.config import SCORE_VALIDITY_MS
 from tests.books.ledgers import ALDER
 from tests.unit.services.fraud.rule_files import build_rule_file, parse_text

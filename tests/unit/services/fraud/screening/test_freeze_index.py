@@ -9,7 +9,7 @@ from tallystick.services.books.people.person_separation import separate_person
 from tallystick.services.compliance.cases.customer_freezes import freeze_customer
 from tallystick.services.compliance.restores.reopening import reopen_decisions
 from tallystick.services.compliance.screening import hits
-from tallystick.services.compliance.screening.records import SCREENING_RECORDS
+from tallystick.services.compliance.stops.erasure import SCREENING_RECORDS
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
 from tallystick.services.personal_data import vault
 from tests.books.hub_customers import ERIKA, MAX, serve_hub_bank

@@ -11,7 +11,7 @@ from tallystick.network.wire.score_request import Question
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.network.wire.transactions.controls import POSSIBLE_MATCH, Assessment
 from tallystick.services.compliance.alerts import AlertSide
-from tallystick.services.compliance.screening.hits import confirm_hit
+from tallystick.services.compliance.stops.orders import confirm_hit
 from tallystick.services.fraud import score_requests, validator_polling
 from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.payment_source import BEFORE_ALL, fetch_payments_after

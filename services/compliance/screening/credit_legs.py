@@ -11,8 +11,7 @@ from sqlalchemy import ColumnElement, Select, Table, exists, select, tuple_
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
-from tallystick.services.compliance.cases.unlisted_hits import Credit
-from tallystick.services.compliance.screening.hits import BlockedPayment
+from tallystick.services.compliance.screening.hits import ID_BYTES, BlockedPayment
 from tallystick.services.database.blocks.decoded_transactions import ISSUE, SEIZE
 from tallystick.services.database.blocks.digest_cache import DigestCache
 from tallystick.services.database.cursor import decode_position
@@ -31,6 +30,29 @@ _MESSAGES: Final = select(PASSED.c.key, PASSED.c.root, PASSED.c.people, PASSED.c
 """The gateway's interbank messages, as `iso.store.interbank_store` writes them."""
 _Document = tuple[str, bytes]
 """A message's name and XML."""
+
+
+class HoldCause(NamedTuple):
+    """Why a credit is held."""
+
+    tag: str
+    """Hashed into the ids of hits and alerts, so it never changes."""
+    title: str
+
+
+NO_MESSAGE: Final = HoldCause(tag="Credit without a message", title="Credit without a message")
+LOST_DECISION: Final = HoldCause(
+    tag="Decision lost in a restore", title="Decision lost in a restore"
+)
+
+
+class Credit(NamedTuple):
+    """What one of a bank's accounts has received in one payment and asset."""
+
+    bank: int
+    position: int
+    payer: bytes
+    blocked: BlockedPayment
 
 
 class CreditLeg(NamedTuple):
@@ -52,20 +74,20 @@ class CreditLeg(NamedTuple):
         return b"\1" + self.payer_bank.to_bytes(4) + self.id
 
 
+def derive_hit_id(cause: HoldCause, digest: bytes) -> bytes:
+    """Return the id of a credit's hit. It freezes no account, so it never reaches the ledger."""
+    return sha256(cause.tag.encode() + digest).digest()[:ID_BYTES]
+
+
 def read_credit_legs(
     snapshot: ReadSnapshot,
     bank: int,
     condition: ColumnElement[bool],
     limit: int | None = None,
-    *,
-    includes_own: bool = False,
 ) -> list[CreditLeg]:
-    """Return a bank's credits whose rows of `payments` meet a condition, in ledger order.
-
-    `includes_own` adds the payments from its own accounts.
-    """
+    """Return a bank's credits whose rows of `payments` meet a condition, in ledger order."""
     tables = snapshot.tables
-    query = _select_legs(tables.payments, tables.accounts, tables.assets, bank, includes_own)
+    query = _select_legs(tables.payments, tables.accounts, tables.assets, bank)
     query = query.where(condition).limit(limit)
     return [CreditLeg(*row) for row in snapshot.connection.execute(query)]
 
@@ -145,16 +167,14 @@ def build_credits(
 
 
 @lru_cache(maxsize=4)
-def _select_legs(
-    payments: Table, accounts: Table, assets: Table, bank: int, includes_own: bool
-) -> Select[Any]:
+def _select_legs(payments: Table, accounts: Table, assets: Table, bank: int) -> Select[Any]:
     payer, payee = accounts.alias("payer"), accounts.alias("payee")
     leg, earlier = payments.c, payments.alias("earlier").c
     is_repeated = exists().where(
         *(earlier[name] == leg[name] for name in ("request", "id", "payer", "status")),
         tuple_(earlier.position, earlier.leg) < tuple_(leg.position, leg.leg),
     )
-    query = (
+    return (
         select(leg.position, leg.id, payer.c.participant, leg.request, payer.c.account)
         .add_columns(payee.c.account, assets.c.code, leg.amount_minor, is_repeated)
         .join_from(payments, payer, payer.c.number == leg.payer)
@@ -163,7 +183,6 @@ def _select_legs(
         .where(
             leg.status == int(Status.SETTLED), leg.kind.not_in((ISSUE, SEIZE)), leg.amount_minor > 0
         )
-        .where(payee.c.participant == bank)
+        .where(payee.c.participant == bank, payer.c.participant != bank)
         .order_by(leg.position, leg.leg)
     )
-    return query if includes_own else query.where(payer.c.participant != bank)

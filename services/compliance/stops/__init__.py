@@ -1,0 +1,1 @@
+"""The payments that sanctions screening has stopped, from the hit until their money leaves."""
