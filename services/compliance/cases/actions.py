@@ -29,7 +29,7 @@ from tallystick.services.compliance.cases.store import (
     append_event,
     create_case,
 )
-from tallystick.services.compliance.cases.views import EXONERATING_OUTCOMES, CaseOutcome
+from tallystick.services.compliance.cases.views import CaseOutcome
 from tallystick.services.database.queries.customers import list_customer_accounts
 from tallystick.services.database.queries.name_lookup import require_readable_account
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
@@ -201,8 +201,8 @@ async def change_case(
     accounts = await books.run_query(_read_case_accounts, key)
     is_hub_customer = False
     if event.kind is EventKind.DECIDED:
-        if change.outcome in EXONERATING_OUTCOMES:
-            await books.run_query(_require_nothing_withheld, officer, number, change.outcome)
+        if change.outcome is CaseOutcome.NOT_SUSPICIOUS:
+            await books.run_query(_require_nothing_withheld, officer, number)
         await books.run_query(hit_decisions.require_freezes_applied, vault, key)
         await books.run_query(case_payments.require_payments_enforced, key)
     elif event.kind is EventKind.HIT_CONFIRMED:
@@ -259,13 +259,8 @@ def _prepare_case(
     return case
 
 
-def _require_nothing_withheld(
-    snapshot: ReadSnapshot, officer: Officer, number: int, outcome: CaseOutcome
-) -> None:
-    """Refuse an outcome that blocked money or a freeze contradicts.
-
-    A false positive concerns only the hits, so the customer may be frozen for another reason.
-    """
+def _require_nothing_withheld(snapshot: ReadSnapshot, officer: Officer, number: int) -> None:
+    """Refuse to call a case not suspicious while its money is blocked or its customer is frozen."""
     case = load_case_file(snapshot, officer, number)
     if any(hit.state != "cleared" for hit in case.hits):
         return  # `require_hits_decided` refuses this under the bank's lock.
@@ -275,9 +270,7 @@ def _require_nothing_withheld(
         )
     keys = [customer.id for customer in case.summary.customers]
     keys += (account.party.account for account in case.accounts)
-    if outcome is CaseOutcome.NOT_SUSPICIOUS and find_frozen_customers(
-        snapshot, officer.bank, keys
-    ):
+    if find_frozen_customers(snapshot, officer.bank, keys):
         raise bad_field_error("The customer is frozen. Lift the freeze, or choose another outcome.")
 
 

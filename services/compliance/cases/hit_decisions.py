@@ -11,7 +11,7 @@ from tallystick.services.compliance.alerts import AlertSource, alert_id, decrypt
 from tallystick.services.compliance.cases import freezes
 from tallystick.services.compliance.cases.hit_queries import find_hit_batch, list_waiting_batches
 from tallystick.services.compliance.cases.store import CaseKey, EventKind, NewEvent
-from tallystick.services.compliance.cases.views import EXONERATING_OUTCOMES, CaseOutcome
+from tallystick.services.compliance.cases.views import CaseOutcome
 from tallystick.services.compliance.screening.hits import (
     ANY_ACCOUNT,
     FROZEN_CUSTOMER,
@@ -105,7 +105,10 @@ def require_hits_decided(
         raise bad_field_error("Clear or confirm every sanctions hit before you close the case.")
     if outcome is CaseOutcome.SANCTIONS_MATCH and "confirmed" not in states:
         raise bad_field_error("This case has no confirmed hit. Choose another outcome.")
-    if outcome in EXONERATING_OUTCOMES and "confirmed" in states:
+    if (
+        outcome in (CaseOutcome.NOT_SUSPICIOUS, CaseOutcome.FALSE_POSITIVE)
+        and "confirmed" in states
+    ):
         raise bad_field_error(
             "This case has a confirmed hit or a freeze. Lift it, or choose another outcome."
         )

@@ -35,10 +35,6 @@ class CaseOutcome(StrEnum):
     FALSE_POSITIVE = "false_positive"
 
 
-EXONERATING_OUTCOMES: Final = (CaseOutcome.NOT_SUSPICIOUS, CaseOutcome.FALSE_POSITIVE)
-"""The outcomes that a confirmed hit or blocked money contradicts."""
-
-
 class LedgerEventKind(StrEnum):
     """What the ledger has done to a case's accounts, amounts and held payments."""
 
@@ -423,15 +419,20 @@ class CaseFile:
                 return _FREEZE_EVENT_NAMES[event.kind]
         return EVENT_NAMES[event.kind]
 
-    def find_first_approval(self, hit: HitView) -> CaseEvent | None:
-        """Return the event of the approval that waits for a second one, if this case has it."""
-        alerts = {alert.id for alert in hit.alerts}
-        approvals = (
-            event
-            for event in reversed(self.history)
-            if event.kind is EventKind.CLEAR_APPROVED and event.alert in alerts
-        )
-        return next(approvals, None) if hit.first_approver or hit.batch else None
+    def find_first_approval(self, subject: HitView | StoppedPaymentView) -> CaseEvent | None:
+        """Return the latest first approval of a clearance, a return or a waiver."""
+        if isinstance(subject, HitView):
+            alerts, kinds = [alert.id for alert in subject.alerts], [EventKind.CLEAR_APPROVED]
+        else:
+            alerts, kinds = [subject.alert], [EventKind.RETURN_APPROVED, EventKind.WAIVER_APPROVED]
+        approvals = (item for item in self.history if item.kind in kinds and item.alert in alerts)
+        return max(approvals, key=lambda event: event.number, default=None)
+
+    def explain_wait(self, reference: bytes) -> str:
+        """Return why the amount that is blocked under a reference cannot be seized now."""
+        payments = (item for item in self.stopped_payments if item.reference == reference.hex())
+        texts = (payment.outstanding or payment.status for payment in payments)
+        return next(texts, "Its payment is being decided in another case.").replace("`", "")
 
     @property
     def positions(self) -> list[int]:

@@ -233,8 +233,8 @@ def test_page_is_for_own_officers_logs_access_and_ends_with_erasure(tmp_path):
             assert [user.open(page).status for page in (path, "/customers")] == [403, 403]
             assert user.send(path, text="Order.").status == 403
             assert user.open(f"/search?q={ERIKA[1]}").links("/customers/") == []
-        log = officer.open("/access-log").text
-        assert (path in log, ERIKA[1] in log) == (True, False)
+        log = officer.open("/access-log")
+        assert (path in log.links("/customers/"), ERIKA[1] in log.text) == (True, False)
 
         (person,) = bank.vault.search_persons(ERIKA[1])
         subject = run(load_subject_data(bank.books, KINDS, person)).subject

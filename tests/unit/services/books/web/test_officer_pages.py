@@ -130,15 +130,30 @@ def test_confirmation_is_reviewed_before_it_takes_effect(bank):
     assert bank.find_hit("Falk Orrin")[1]["state"] == "confirmed"
 
 
-@pytest.mark.parametrize("outcome", ["not_suspicious", "false_positive"])
 @pytest.mark.parametrize("action", ["confirm_hit", "clear_hit"])
-def test_case_with_blocked_money_cannot_exonerate(bank, action, outcome):
-    party = f"Garrick {action} {outcome}"
-    case, _ = add_hit(bank, f"Customer {action} {outcome}", party, 4_00)
-    bank.decide(party, action)
+def test_case_with_blocked_money_cannot_close_as_not_suspicious(bank, action):
+    case, _ = add_hit(bank, f"Customer {action}", f"Garrick {action}", 4_00)
+    bank.decide(f"Garrick {action}", action)
     bank.enforce()
-    response = bank.sign_in().send(case, action="decide", outcome=outcome, text="Done.")
+    response = bank.sign_in().send(case, action="decide", outcome="not_suspicious", text="Done.")
     assert (response.status, "choose another outcome" in response.text) == (400, True)
+
+
+def test_only_the_second_officer_is_asked_to_cosign_a_return(tmp_path):
+    with open_receiving_bank(tmp_path) as gateway:
+        bank, name = gateway.bank, "Ravenko Stellmire"
+        bank.import_name(name)
+        gateway.receive(name)
+        bank.decide(name, "confirm_hit")
+        gateway.work()
+        assert gateway.decide_payment(name, "return_payment", "anna.keller").status == 303
+        case, ben = bank.find_hit(name)[0], bank.sign_in("ben.okafor")
+        assert 'value="return_payment"' not in bank.sign_in().open(case).html
+        page = ben.open(case)
+        assert 'value="return_payment"' in page.html
+        assert "A second officer must approve it too. Checked." in page.text
+        assert "Seize the money" not in page.text
+        assert "Needs your signature" in ben.open("/").text
 
 
 def test_restrictions_have_names_links_totals_and_filters(bank):
