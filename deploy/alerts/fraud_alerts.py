@@ -89,6 +89,14 @@ FRAUD_ALARMS: Final = (
         "Outstanding: {{ $value }}. Tell the compliance officers.",
     ),
     AlertRule(
+        "StoppedPaymentConflict",
+        Severity.PAGE,
+        "tallystick_fraud_stop_conflicts > 0",
+        60,
+        "Money that {{ $labels.node }} has stopped may have left twice",
+        "Payments: {{ $value }}. Tell the compliance officers.",
+    ),
+    AlertRule(
         "ScreeningFailing",
         Severity.PAGE,
         "tallystick_fraud_screening_error == 1",

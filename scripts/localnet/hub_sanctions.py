@@ -37,7 +37,7 @@ _COUNT_STALE_LISTS: Final = (
     "SELECT count(*) FROM screening_lists WHERE ended_ms IS NULL AND checked_ms = 0"
 )
 _LIST_STOPPED: Final = """
-SELECT s.amount_minor, s.payer <> s.account, s.state, s.refusal, h.state
+SELECT s.amount_minor, s.payer <> s.account, s.last_phase, s.refusal, h.state
 FROM screening_stopped s
 LEFT JOIN screening_blocked b ON b.digest = s.digest LEFT JOIN screening_hits h ON h.id = b.hit
 ORDER BY s.amount_minor
@@ -225,7 +225,7 @@ class Sanctions:
     def describe_stopped_payments(self) -> str:
         """Return the database's stopped payments with their hits, which no log shows."""
         primary = self.traffic.network.cluster.find_primary_server()
-        return f"amount|incoming|state|refusal|hit\n{primary.execute_sql(_LIST_STOPPED, 'books')}"
+        return f"amount|incoming|phase|refusal|hit\n{primary.execute_sql(_LIST_STOPPED, 'books')}"
 
     def _has_stale_lists(self) -> bool:
         primary = self.traffic.network.cluster.find_primary_server()

@@ -24,8 +24,8 @@ from tallystick.services.database.time_zones import UTC
 from tallystick.services.iso.delivery.inbound_delivery import InboundDelivery
 from tallystick.services.iso.delivery.lost_messages import LostMessages
 from tallystick.services.iso.delivery.outbox import Outbox
+from tallystick.services.iso.intake.file_intake import Intake
 from tallystick.services.iso.intake.ordered_returns import OrderedReturns
-from tallystick.services.iso.intake.validation import FileValidator
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, MessageAcknowledgement
 from tallystick.services.iso.messages.message_ids import get_uetr
 from tallystick.services.iso.payment.routing import DirectoryRouter
@@ -106,8 +106,9 @@ class ReceivingBank:
         self.search = LostMessages(books, self.vault, None, ALDER, 5, (), clock)
         stored = StoredMessages(self.vault, ALDER, self.account.account)
         self.reporter = Reporter(books, ALDER, WRITER, UTC, stored)
+        self.intake = Intake(self.database, self.vault, clock, UTC)
         self.returns = OrderedReturns(
-            self.reporter, self.vault, FileValidator(), self._cancel, lambda: None, clock
+            self.reporter, self.vault, self.intake.validator, self._cancel, lambda: None, clock
         )
 
     async def _cancel(self, id_: bytes) -> None:
@@ -241,12 +242,19 @@ class ReceivingBank:
         )
 
 
-def route_hubs_return(gateway, incoming):
-    """Return where the gateway would pay a pacs.004 of the payment hub, or its status."""
-    text = sample_document("pacs.004.001.09").replace(UETR, incoming.uetr)
+def route_return(gateway, message):
+    """Return where the gateway would pay a pacs.004, or its status."""
     router = DirectoryRouter(gateway.harness.books, gateway.vault, ALDER, lambda: 0)
-    (route,) = gateway.run(router.resolve_routes([parse_single_message(text)]))
+    (route,) = gateway.run(router.resolve_routes([message]))
     return getattr(route, "payee", None) or route.status
+
+
+def route_hubs_return(gateway, incoming):
+    return route_return(gateway, parse_single_message(build_hubs_return(incoming)))
+
+
+def build_hubs_return(incoming) -> str:
+    return sample_document("pacs.004.001.09").replace(UETR, incoming.uetr)
 
 
 def make_iban() -> str:

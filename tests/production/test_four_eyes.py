@@ -84,9 +84,8 @@ def test_neither_tokens_nor_edited_rows_free_a_blocked_payment(production):
         payments = olga.fetch(f"/v1/cases/{hit.case}")["stopped_payments"]
         return [item["state"] for item in payments if hit.id in item["hits"]] == ["held"]
 
-    for state in ("returning", "return_due"):
-        edit_rows(bank, payment.values(state=state, due_ms=0))
-        wait_until(is_held, "the unsigned return is not undone")
+    edit_rows(bank, payment.values(last_phase="returning", due_ms=0))
+    wait_until(is_held, "a return without signatures has begun")
     bank.wait_for_books()
     assert read_blocked_minor(bank) == blocked_minor
     for hub in (bank.hub, payer.hub):

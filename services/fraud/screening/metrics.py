@@ -24,6 +24,7 @@ class ScreeningStatus:
     payments: Counter[str] = field(default_factory=Counter)
     unnamed_payments: int = 0
     refused_controls: int = 0
+    stop_conflicts: int = 0
 
     def collect(self) -> Iterator[Metric]:
         """Yield the metrics for a Prometheus scrape."""
@@ -69,4 +70,9 @@ class ScreeningStatus:
             "tallystick_fraud_refused_controls",
             "Outstanding blocks and freezes that the ledger has refused.",
             self.refused_controls,
+        )
+        yield GaugeMetricFamily(
+            "tallystick_fraud_stop_conflicts",
+            "Stopped payments whose money may have left twice.",
+            self.stop_conflicts,
         )

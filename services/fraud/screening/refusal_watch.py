@@ -1,4 +1,4 @@
-"""Keeps the metric of refused blocks and freezes up to date in the active instance."""
+"""Keeps the metrics of refused blocks and freezes, and of conflicts, in the active instance."""
 
 import asyncio
 from contextlib import suppress
@@ -24,14 +24,16 @@ async def watch_refusals(screener: Screener) -> None:
                 await update_refusal_count(screener)
             await asyncio.sleep(INTERVAL_S)
     finally:
-        screener.status.refused_controls = 0
+        screener.status.refused_controls = screener.status.stop_conflicts = 0
 
 
 async def update_refusal_count(screener: Screener) -> None:
     """Count the refusals of every bank that has a list, and log an increase."""
-    count = 0
+    count = conflicts = 0
     for bank in list(screener.lists):
-        count += (await screener.books.run_query(count_refused_controls, bank)).total
+        refused = await screener.books.run_query(count_refused_controls, bank)
+        count, conflicts = count + refused.total, conflicts + refused.conflicts
+    screener.status.stop_conflicts = conflicts
     if count > screener.status.refused_controls:
         log.warning("the ledger has refused blocks or freezes", count=count)
     screener.status.refused_controls = count

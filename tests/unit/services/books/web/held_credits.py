@@ -11,7 +11,7 @@ def hold_back(gateway, name, payee=None):
     return incoming
 
 
-def seize(gateway, holder, raw=None, reference=None):
+def seize(gateway, holder, raw=None, reference=None, amount_minor=AMOUNT_MINOR):
     scenario, bank = gateway.scenario, gateway.bank
     seizure = scenario.make_transaction(
         Seize,
@@ -21,7 +21,7 @@ def seize(gateway, holder, raw=None, reference=None):
         by_authority=False,
         reference=reference or scenario.digest(raw),
         asset="USD",
-        amount_minor=AMOUNT_MINOR,
+        amount_minor=amount_minor,
         cosigner=bank.reviewer.account,
     )
     fields = {"subject": int(Subject.ENDORSEMENT), "value": 1, "basis": bytes(32)}

@@ -49,7 +49,7 @@ def test_books_sum_the_blocked_amounts_once_and_follow_their_changes(gateway, mo
 def test_burst_is_stored_in_steps_and_blocked_once_while_the_books_lag(gateway, monkeypatch):
     bank = gateway.bank
     submit = AsyncMock(wraps=bank._submit)
-    monkeypatch.setattr(bank.enforcement._blocking, "_submit", submit)
+    monkeypatch.setattr(bank.enforcement, "_submit", submit)
     monkeypatch.setattr(incoming_payments, "CREDITS_MAX", 2)
     bank.import_name("Liv Marrowgate")
     listed = [gateway.announce("Liv Marrowgate") for _ in range(3)]

@@ -5,7 +5,7 @@ import json
 import re
 
 import pytest
-from sqlalchemy import delete, update
+from sqlalchemy import delete
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.uetr_ids import derive_payment_id
@@ -23,7 +23,7 @@ from tallystick.services.compliance.screening.requests import (
 )
 from tallystick.services.compliance.stops.erasure import SCREENING_RECORDS
 from tallystick.services.database.tables.alerts import ALERTS
-from tallystick.services.database.tables.screening import BLOCKED, HITS, LOG, STOPPED
+from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.screening.incoming_payments import screen_credited_accounts
@@ -37,7 +37,12 @@ from tallystick.services.personal_data.identifiers import iban_identifier
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER, BIRCH
-from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank, route_hubs_return
+from tests.books.receiving_bank import (
+    AMOUNT_MINOR,
+    open_receiving_bank,
+    route_hubs_return,
+    route_return,
+)
 from tests.books.reviewers import REVIEWERS
 from tests.unit.services.books.web.held_credits import hold_back, seize
 from tests.unit.services.iso.statements import open_notifier
@@ -179,7 +184,8 @@ def test_return_needs_two_officers_and_names_no_party_or_reason(gateway):
     returned = gateway.read_return(incoming)
     assert [(reason.code, reason.texts) for reason in returned.content.reasons] == [("MS03", ())]
     assert (returned.content.amount.minor, b"<Nm>" in returned.canonical) == (AMOUNT_MINOR, False)
-    assert route_hubs_return(gateway, incoming) == gateway.birch.account
+    assert route_return(gateway, returned) == gateway.birch.account
+    assert route_hubs_return(gateway, incoming) == "PDNG"
     assert "has not settled yet" in gateway.close_case(name).text
     gateway.bank.decide(name, "clear_hit")  # too late to release it
     gateway.pass_block_deadline()
@@ -262,12 +268,14 @@ def test_cleared_hit_that_is_confirmed_holds_back_what_is_not_delivered_yet(gate
         gateway.ledger.now_ms += 2_000
         gateway.screen()
         gateway.bank.enforce()
-    assert gateway.read_payment(name)["state"] == "released"
+    assert gateway.read_blocked_minor(released.raw) == 0
     gateway.bank.decide(name, "confirm_hit")
     gateway.deliver()
     gateway.work()
     assert not any(map(gateway.is_delivered, (released, later)))
-    assert gateway.read_blocked_minor(later.raw) == AMOUNT_MINOR
+    assert [gateway.read_blocked_minor(item.raw) for item in (released, later)] == [
+        AMOUNT_MINOR
+    ] * 2
     gateway.bank.decide(name, "clear_hit")
     gateway.work(4)
     assert all(map(gateway.is_delivered, (released, later)))
@@ -287,17 +295,18 @@ def test_seizure_that_overtakes_a_return_stops_it(gateway):
     assert "was seized" in gateway.read_payment(name)["outstanding"]
 
 
-def test_withdrawal_is_not_returned_even_after_a_seizure(gateway):
-    name, issuer = "Quillon Vardesh", gateway.ledger.open(ALDER)
-    role = NewRole("issuer", issuer.account, 0, ZERO)
-    gateway.scenario.seal("role", gateway.scenario.make_policy_change(ALDER, roles=(role,)))
-    incoming = hold_back(gateway, name, issuer)
-    gateway.bank.decide(name, "confirm_hit")
-    seize(gateway, issuer, incoming.raw)
-    gateway.work(1)
-    assert "may have been paid out" in gateway.decide_payment(name, "return_payment").text
-    gateway.work()
-    assert gateway.read_return(incoming) is None
+def test_stored_block_on_the_issuers_account_is_seized_but_never_returned(tmp_path):
+    with open_receiving_bank(tmp_path) as gateway:
+        name, issuer = "Quillon Vardesh", gateway.ledger.open(ALDER)
+        incoming = hold_back(gateway, name, issuer)
+        role = NewRole("issuer", issuer.account, 0, ZERO)
+        gateway.scenario.seal("role", gateway.scenario.make_policy_change(ALDER, roles=(role,)))
+        gateway.bank.decide(name, "confirm_hit")
+        seize(gateway, issuer, incoming.raw)
+        gateway.work(1)
+        assert "issuer's account" in gateway.decide_payment(name, "return_payment").text
+        gateway.work()
+        assert gateway.read_return(incoming) is None
 
 
 def test_credit_to_a_customers_account_is_returned_only_after_its_seizure(gateway):
@@ -374,28 +383,6 @@ def test_officers_waive_the_block_of_money_that_was_spent(tmp_path):
         assert "keeps the case open" in gateway.close_case(name).text
         gateway.decide_payment(name, "waive_step")
         assert gateway.close_case(name).status == 303
-
-
-def test_stored_unsigned_return_waits_until_the_log_has_adopted_it(tmp_path):
-    name = "Ravenko Stellmire"
-
-    def store_unsigned_order(connection):
-        connection.execute(delete(LOG))
-        connection.execute(update(STOPPED).values(state="returning", due_ms=0))
-
-    with open_receiving_bank(tmp_path) as gateway:
-        gateway.fund_return()
-        incoming = hold_back(gateway, name)
-        gateway.bank.decide(name, "confirm_hit")
-        gateway.run(gateway.database.write(store_unsigned_order))
-        gateway.bank.screening.pins.clear()
-        gateway.restart()
-        gateway.work()
-        assert gateway.read_return(incoming) is None
-        gateway.run(gateway.bank.screening.start_log())
-        gateway.restart()
-        gateway.work()
-        assert gateway.read_return(incoming)
 
 
 def test_payment_without_a_message_from_a_listed_account_is_blocked(gateway):
@@ -539,7 +526,7 @@ def test_restore_neither_delivers_a_returned_payment_nor_returns_a_delivered_one
             assert not gateway.is_delivered(incoming)
         else:
             gateway.bank.decide(name, "confirm_hit")
-            assert "still held back" in gateway.decide_payment(name, "return_payment").text
+            assert "may have been released" in gateway.decide_payment(name, "return_payment").text
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
@@ -563,10 +550,12 @@ def test_amount_stays_blocked_until_its_return_settles(tmp_path, is_restored):
         ledger.seal(ledger.make_issue(account, AMOUNT_MINOR))
         assert read_progress() == ("return_sent", AMOUNT_MINOR)
         pay_attempt(1, account)  # the marker of a rejection
+        assert read_progress() == ("held", AMOUNT_MINOR)
+        assert gateway.read_return(incoming, attempt=2) is None
+        assert gateway.decide_payment(name, "return_payment").status == 303
         assert read_progress() == ("return_sent", AMOUNT_MINOR)
-        assert "still blocked" in gateway.close_case(name).text
+        assert route_return(gateway, gateway.read_return(incoming, 2)) == gateway.birch.account
         if is_restored:
             gateway.run(gateway.database.write(reopen_decisions, gateway.vault, ledger.now_ms))
-            assert read_progress() == ("held", AMOUNT_MINOR)
         pay_attempt(2, gateway.birch)
         assert read_progress() == ("returned", 0)

@@ -107,7 +107,7 @@ class ExemptingBank:
         message = samples.parse_single_message(
             text := text.replace("<MsgId>", f"<MsgId>{uetr[:8]}")
         )
-        assert run(gateway.returns._intake.ingest_file([text.encode()])).rejection is None
+        assert run(gateway.intake.ingest_file([text.encode()])).rejection is None
         key = derive_message_key(message)
         row = run(gateway.database.read(message_store.find_messages, [key]))[key]
         request = gateway.account.account, [(row, message)], gateway.ledger.now_ms, {key: ()}

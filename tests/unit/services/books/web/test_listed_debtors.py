@@ -55,7 +55,7 @@ def reject_instant_payment(gateway):
     run, database = gateway.run, gateway.database
     text = build_instant(UETR, gateway.ledger.now_ms).replace("Müller &amp; Söhne", NAME)
     message = parse_single_message(text := text.replace("BANKDEFF", "BANKFRPP"))
-    assert run(gateway.returns._intake.ingest_file([text.encode()])).rejection is None
+    assert run(gateway.intake.ingest_file([text.encode()])).rejection is None
     (row,) = run(database.read(message_store.find_messages, [derive_message_key(message)])).values()
     payment = row, message
     assert not gateway.screening.debtors.may_have_stops

@@ -282,7 +282,7 @@ def test_only_an_officer_learns_why_an_incoming_payment_is_held_back(tmp_path):
             ALDER, ScreenedParty("Vesna Trading", "debtor"), (match,), account, blocked
         )
         harness.run(harness.database.write(record_findings, harness.vault, [finding], now_ms))
-        gateway.execute(update(STOPPED).values(payer=gateway.birch.account, state="held"))
+        gateway.execute(update(STOPPED).values(payer=gateway.birch.account))
         harness.run(file_alerts(harness.books, now_ms))
 
         page = gateway.bank.sign_in().open(order.path)

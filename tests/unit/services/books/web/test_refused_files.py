@@ -16,7 +16,7 @@ def test_payments_around_an_error_raise_hits_although_they_share_a_uetr(tmp_path
     with open_receiving_bank(tmp_path) as gateway:
         for name in names:
             gateway.bank.import_name(name)
-        intake, responses = gateway.returns._intake, AsyncMock()
+        intake, responses = gateway.intake, AsyncMock()
         intake.screen_refused = partial(gateway.screening.screen_refused, gateway.account.account)
         for body in (
             f"<All>{first}</Malformed>",

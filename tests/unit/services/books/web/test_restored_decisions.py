@@ -7,6 +7,7 @@ import pytest
 from sqlalchemy import insert, text, update
 
 from localnet.waiting import TIMEOUT_S
+from tallystick.common.clock import unix_ms
 from tallystick.deploy.compliance.checks import _BankChecks
 from tallystick.network.iso20022.values import Original, PaymentIds
 from tallystick.network.proofs.uetr_ids import derive_payment_id
@@ -22,7 +23,6 @@ from tallystick.services.compliance.screening.hits import (
 from tallystick.services.database.tables.restores import IDENTITY
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.fraud.screening.administration import read_bank_status
-from tallystick.services.fraud.screening.incoming_payments import DISCARD_INTERVAL_MS
 from tallystick.services.iso.inquiries.payment_finder import PaymentFinder
 from tallystick.services.iso.inquiries.shared_reads import SharedReads
 from tallystick.services.iso.messages.payment_status import Verdict
@@ -85,9 +85,11 @@ def test_cleared_credit_is_released_although_another_instance_used_other_lists(g
     gateway.screen()
     outdated = update(REQUESTS).values(lists=bytes(32))
     gateway.run(gateway.database.write(lambda connection: connection.execute(outdated).rowcount))
-    gateway.work()
-    assert not gateway.is_delivered(incoming)
-    gateway.ledger.now_ms += DISCARD_INTERVAL_MS
+    gateway.work(1)
+    assert (gateway.is_delivered(incoming), gateway.read_blocked_minor(incoming.raw)) == (
+        False,
+        AMOUNT_MINOR,
+    )
     gateway.work()
     assert gateway.is_delivered(incoming)
 
@@ -100,12 +102,18 @@ def test_released_but_undelivered_message_waits_for_the_new_decision(gateway):
         gateway.ledger.now_ms += 2_000
         gateway.bank.enforce()
         gateway.screen()
-    assert gateway.read_payment(NAME)["state"] == "released"
+    assert gateway.read_blocked_minor(incoming.raw) == 0
     gateway.run(gateway.database.write(reopen_decisions, gateway.vault, gateway.ledger.now_ms))
     gateway.bank.import_name("ANOTHER, Person")
     gateway.work()
-    assert not gateway.is_delivered(incoming)
+    assert (gateway.is_delivered(incoming), gateway.read_blocked_minor(incoming.raw)) == (
+        False,
+        AMOUNT_MINOR,
+    )
     gateway.bank.decide(NAME, "clear_hit")
+    gateway.work()
+    assert not gateway.is_delivered(incoming), "a transaction from before the restore can arrive"
+    gateway.pass_block_deadline()
     gateway.work()
     assert gateway.is_delivered(incoming)
 
@@ -138,6 +146,8 @@ def test_recovered_messages_of_a_delisted_party_follow_the_ledger(gateway):
     assert not gateway.is_delivered(blocked)
     assert gateway.read_blocked_minor(blocked.raw) == AMOUNT_MINOR
     gateway.bank.decide(f"Payment {blocked.uetr}", "clear_hit")
+    gateway.ledger.now_ms = max(gateway.ledger.now_ms, unix_ms())  # the restore's clock
+    gateway.pass_block_deadline()
     gateway.work(4)
     assert (gateway.is_delivered(returned), gateway.is_delivered(blocked)) == (False, True)
 

@@ -164,6 +164,13 @@ def test_confirming_hit_cancels_payments_and_freezes_linked_accounts(bank):
     assert can_pay(bank, linked)
     events = bank.read_json(f"/v1{path}")["ledger_events"]
     assert [event["kind"] for event in events] == ["frozen", "unfrozen"]
+    assert "Sign its release" in close_case(bank, path, "false_positive").text
+    fields = {
+        "reference": bank.scenario.digest(authorization),
+        "lift": int(RestrictionFlag.BLOCK_AMOUNT),
+    }
+    bank.scenario.seal("released", bank.scenario.make_restriction(bank.root, linked, 0, **fields))
+    bank.enforce()
     assert close_case(bank, path, "false_positive").status == 303
 
 
@@ -189,7 +196,7 @@ def test_delayed_transaction_does_not_undo_a_later_decision(bank, name, stale, l
     bank.decide(name, latest)
     bank.enforce()
     assert None in bank.harness.run(bank._submit(delayed))
-    bank.fake_ledger.now_ms += enforcement.VALID_MS
+    bank.fake_ledger.now_ms += enforcement.CONTROL_VALID_MS
     bank.fake_ledger.seal()
     bank.enforce()
     assert can_pay(bank, customer) == (latest == "clear_hit")

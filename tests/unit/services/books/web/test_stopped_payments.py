@@ -175,6 +175,8 @@ def test_expiry_blocks_the_amount_and_the_hub_refunds_nothing_until_the_decision
     gateway.work()
     assert (gateway.read_blocked_minor(raw), report_rejection(gateway, raw)) == (30_00, "PDNG")
     gateway.bank.decide(name, "clear_hit")
+    assert report_rejection(gateway, raw) == "PDNG"
+    lift_block(gateway, gateway.scenario.digest(raw))
     assert report_rejection(gateway, raw) == "RJCT"
 
 
@@ -218,11 +220,13 @@ def test_expired_hold_is_refunded_only_if_it_is_validly_cleared_and_not_seized(t
         assert list_statuses() == ["PDNG", "PDNG"]
         assert list_statuses(confirm_hit) == ["BLCK", "BLCK"]
         seize(gateway, gateway.account, payments[0])
-        assert list_statuses(clear_with_signatures) == ["BLCK", "RJCT"]
+        assert list_statuses(clear_with_signatures) == ["BLCK", "PDNG"]
         assert decide_refund(gateway, gateway.receive(name).id) == "RJCT"  # another bank's hit
         for party in name, "Brisca Nolvaren":
             gateway.bank.decide(party, "confirm_hit")
+        lift_block(gateway, gateway.scenario.digest(payments[1]))
         assert list_statuses(clear_hit) == ["BLCK", "PDNG"]
+        assert list_statuses(clear_with_signatures) == ["BLCK", "RJCT"]
 
 
 def erase_hit_beside_a_cleared_one(connection, vault, erased_id, cleared_id):
@@ -264,8 +268,8 @@ def test_ledgers_block_outlives_its_hit_and_lifting_it_releases_one_payment(
         confirm_hits()
         seize(gateway, gateway.account, seized)
         lift_block(gateway, gateway.scenario.digest(licensed))
-        assert list_statuses() == ["BLCK", "RJCT", "BLCK"]
-        confirm_hits()
+        gateway.ledger.now_ms += 1_000
+        confirm_hits()  # before the hub has got the rejection
         assert list_statuses() == ["BLCK"] * 3
         gateway.run(write(erase_hit_beside_a_cleared_one, gateway.vault, hit_ids[2], hit_ids[0]))
         assert list_statuses() == ["BLCK"] * 3
@@ -289,7 +293,7 @@ def test_case_says_that_a_declined_payment_was_blocked_only_in_part(level_8_gate
     raw = submit_hit(gateway, name, 5_00, "!declined", options=0)
     gateway.ledger.upgrade_to()
     gateway.bank.decide(name, "confirm_hit")
-    assert "blocked only a part of its amount" in gateway.close_case(name).text
+    assert "is not blocked in full" in gateway.close_case(name).text
     fund(gateway, 4_00)
     block = {"reference": gateway.scenario.digest(raw), "asset": "USD", "amount_minor": 5_00}
     by_hand = gateway.scenario.make_restriction(

@@ -36,6 +36,7 @@ from tests.books.receiving_bank import (
     Incoming,
     open_receiving_bank,
     route_hubs_return,
+    route_return,
 )
 from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
 from tests.unit.services.iso.statements import open_notifier
@@ -157,7 +158,7 @@ def test_officers_can_return_a_credit_without_a_message(gateway):
         AMOUNT_MINOR,
         False,
     )
-    assert route_hubs_return(gateway, credit) == gateway.birch.account
+    assert route_return(gateway, returned) == gateway.birch.account
     assert gateway.pay_return(credit)
     gateway.work()
     assert gateway.read_payment(name)["state"] == "returned"
