@@ -63,7 +63,6 @@ def create_reserve(
         "account": account.hex(),
         "keystore": "issuer.json",
         "password": "issuer.password",
-        "require_screening": False,  # this central bank runs no gateway
         "opening_balance": format_amount(supply.supply_minor, supply.exponent),
     }
     path = folder / "reserve.toml"

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import date
 from pathlib import Path
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 from tallystick.common.address import find_address_errors
 from tallystick.common.errors import require_present
@@ -78,8 +78,6 @@ class ReserveConfig(ReserveSettings):
     """That account's key."""
     password: Path | None = None
     """A file with the keystore's password."""
-    require_screening: bool = True
-    """Whether a payout needs a clear result from your bank's screening of incoming messages."""
     data: Path = Path("data")
     """The folder of the service's database."""
     folder: Path = Path("messages")
@@ -92,7 +90,12 @@ class ReserveConfig(ReserveSettings):
 
 def load_config(path: Path) -> ReserveConfig:
     """Load and validate reserve.toml. Raise `OperationalError` listing every problem found."""
-    return load_settings(path, ReserveConfig, _iter_config_errors)
+    return load_settings(path, ReserveConfig, _iter_config_errors, normalize=_drop_removed_settings)
+
+
+def _drop_removed_settings(values: dict[str, Any]) -> dict[str, Any]:
+    """A file of release 0.6.0 can have `require_screening`."""
+    return {name: value for name, value in values.items() if name != "require_screening"}
 
 
 def _iter_config_errors(config: ReserveConfig) -> Iterator[str]:

@@ -3,7 +3,7 @@
 The supply never exceeds the backing, because the service issues after the RTGS has credited, and
 redeems before the RTGS debits. Each fact that permits a step stays true, and each step competes for
 one ledger id. A step is therefore still safe when a suspended process takes it much later. Only
-a clear screening can be revoked, so it is read again before each redemption.
+a block can overtake a decision, so blocks are read again before each redemption.
 `tests/spec/reserve_spec.py` searches every order of events through these functions.
 """
 
@@ -35,16 +35,6 @@ class Hold(Enum):
     NONE = auto()
     BLOCKED = auto()
     SEIZED = auto()
-
-
-class Screening(Enum):
-    """What the issuer's bank knows about a withdrawal's parties."""
-
-    PENDING = auto()
-    """It has no result yet, or a hit that officers have not cleared."""
-    UNSCREENED = auto()
-    """It has no hit, and no message to screen."""
-    CLEAR = auto()
 
 
 class Step(Enum):
@@ -98,17 +88,11 @@ class WithdrawalFacts(NamedTuple):
     is_resolved: bool = False
     """Whether an operator asks to refund it."""
     hold: Hold = Hold.NONE
-    screening: Screening = Screening.PENDING
 
     @property
     def is_held(self) -> bool:
-        """Whether a block, a seizure or screening prevents its redemption."""
-        is_free = self.hold is Hold.NONE and self.screening is not Screening.PENDING
-        return self.redemption is Redemption.NONE and not is_free
-
-    @property
-    def is_payable(self) -> bool:
-        return self.is_registered and self.screening is not Screening.UNSCREENED
+        """Whether a block or a seizure prevents its redemption."""
+        return self.redemption is Redemption.NONE and self.hold is not Hold.NONE
 
     @property
     def is_unpaid(self) -> bool:
@@ -177,7 +161,7 @@ def decide_withdrawal(facts: WithdrawalFacts, *, is_stopped: bool) -> Step:
         return Step.REFUND
     if facts.is_held:  # the ledger would redeem another withdrawal's money for it
         return Step.MARK_SEIZED if facts.hold is Hold.SEIZED else Step.WAIT
-    if facts.is_resolved or not facts.is_payable:
+    if facts.is_resolved or not facts.is_registered:
         return Step.REDEEM_FOR_REFUND
     return Step.REDEEM_FOR_PAYOUT if facts.is_rtgs_open else Step.WAIT
 

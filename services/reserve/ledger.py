@@ -33,12 +33,7 @@ from tallystick.services.reserve.decisions import Use
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.bank_changes import ASSET_RECORD, AssetRecord
 from tallystick.wallet.core.outcomes import Outcome, Rejected, Settled
-from tallystick.wallet.core.reserve_steps import (
-    ATTEMPTS_MAX,
-    STEP_VALID_FOR_MS,
-    Clearance,
-    derive_attempt_id,
-)
+from tallystick.wallet.core.reserve_steps import ATTEMPTS_MAX, STEP_VALID_FOR_MS, derive_attempt_id
 from tallystick.wallet.core.tx_builder import build_envelope
 from tallystick.wallet.history.entries import parse_position
 from tallystick.wallet.submission.used_ids import NoOutcome
@@ -94,6 +89,13 @@ class HistoryPage(NamedTuple):
     """The position at which the page ends."""
 
 
+class Blocks(NamedTuple):
+    """The references of the issuer's account's restrictions, at a certified time."""
+
+    references: list[bytes]
+    time_ms: int
+
+
 class Supply(NamedTuple):
     """An asset's record, with the proofs that a reserve statement carries."""
 
@@ -139,18 +141,18 @@ class ReserveLedger:
         return await self._submit(key, note, build)
 
     async def redeem(
-        self, key: bytes, note: bytes, withdrawal: Withdrawal, clearance: Clearance
+        self, key: bytes, note: bytes, withdrawal: Withdrawal, checked_ms: int
     ) -> Lookup:
-        """Redeem unless the clearance has changed.
+        """Redeem a withdrawal that was free at the certified time `checked_ms`, unless it is
+        blocked now.
 
-        The deadline counts from a certified time before that check. Whatever this host's clock
-        shows, nothing is redeemed later than `STEP_VALID_FOR_MS` after its amount was blocked.
+        The deadline counts from that time. Whatever this host's clock shows, nothing is redeemed
+        later than `STEP_VALID_FOR_MS` after its amount was blocked.
         """
-        header = (await self._wallet.controls(self.account)).proof.account.block.header
-        if await self.fetch_clearance(withdrawal, header.height) != clearance:
+        if withdrawal.digest in (await self.fetch_blocks()).references:
             return Lookup()
         build = partial(Redeem, asset=self._asset, amount_minor=withdrawal.amount_minor)
-        return await self._submit(key, note, build, header.time_ms)
+        return await self._submit(key, note, build, checked_ms)
 
     async def mark(self, key: bytes, note: bytes) -> Lookup:
         build = partial(Transfer, creditor=self.account, asset=self._asset, amount_minor=1)
@@ -220,18 +222,15 @@ class ReserveLedger:
             return None
         return await fetch_settlement_account(wallet.endpoints, wallet.checker, bank.id, TIMEOUT_S)
 
-    async def fetch_blocked_references(self) -> list[bytes]:
-        """Return the references of the account's restrictions.
+    async def fetch_blocks(self) -> Blocks:
+        """Return the account's current restrictions.
 
         A seizure also ends a block, so this waits until the history has every earlier seizure.
         """
         controls = await self._wallet.controls(self.account)
         await self._wallet.books.catch_up(self.account, controls.height)
-        return [restriction.reference for restriction in controls.restrictions]
-
-    async def fetch_clearance(self, withdrawal: Withdrawal, height: int = 0) -> Clearance:
-        height = max(height, withdrawal.height)
-        return await self._wallet.books._fetch_clearance(self.account, withdrawal.position, height)
+        references = [restriction.reference for restriction in controls.restrictions]
+        return Blocks(references, controls.proof.account.block.header.time_ms)
 
     async def fetch_history_page(self, after: str) -> HistoryPage:
         """Return the next withdrawals and seizures.

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from tallystick.services.reserve.decisions import Hold, Redemption, Step, Use, decide_withdrawal
+from tallystick.services.reserve.decisions import Redemption, Step, Use, decide_withdrawal
 from tallystick.services.reserve.step_keys import parse_redemption_note
 from tallystick.services.reserve.survey import OpenEntry, OpenWithdrawal, Survey
 
@@ -27,7 +27,7 @@ def iter_open_items(survey: Survey) -> Iterator[OpenItem]:
     for item in survey.withdrawals:
         facts, position = item.facts, item.withdrawal.position
         if decide_withdrawal(facts, is_stopped=False) is not Step.FINISH:
-            is_scheduled = facts.is_payable and not (facts.is_rtgs_open or facts.is_held)
+            is_scheduled = facts.is_registered and not (facts.is_rtgs_open or facts.is_held)
             state = "waits for the RTGS to open" if is_scheduled else _describe_withdrawal(item)
             yield OpenItem("withdrawal", position, facts.amount_minor, state, is_scheduled)
     if survey.waiting_minor:
@@ -53,15 +53,13 @@ def _describe_entry(item: OpenEntry) -> str:
 
 
 def _describe_withdrawal(item: OpenWithdrawal) -> str:
-    if item.facts.hold is not Hold.NONE:
-        return "is blocked in the issuer's account"
     if item.facts.is_held:
-        return "waits for screening"
+        return "is blocked in the issuer's account"
     if item.rejection:
         return f"was rejected by the ledger ({item.rejection}), and will be retried"
     redemption, day, _ = parse_redemption_note(item.withdrawal.redemption_note)
     if redemption is not Redemption.FOR_PAYOUT:
-        return "is to be paid out" if item.facts.is_payable else "is to be refunded"
+        return "is to be paid out" if item.facts.is_registered else "is to be refunded"
     payout = f"payout {item.keys.payout_id} of {day}"
     if item.facts.is_debited:
         return f"is paid by {payout}"

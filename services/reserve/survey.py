@@ -14,7 +14,6 @@ from tallystick.services.reserve.decisions import (
     Hold,
     Position,
     Redemption,
-    Screening,
     Use,
     WithdrawalFacts,
     compute_position,
@@ -25,7 +24,6 @@ from tallystick.services.reserve.reconciliation import Mismatch, reconcile_next_
 from tallystick.services.reserve.rtgs_calendar import find_payout_day
 from tallystick.services.reserve.rtgs_messages import Entry
 from tallystick.services.reserve.store import Closing, ReserveStore
-from tallystick.wallet.core.reserve_steps import Clearance
 
 OPEN_WITHDRAWALS_MAX: Final = 1_000
 """With this many active, further withdrawals wait in the issuer's account."""
@@ -53,8 +51,6 @@ class OpenWithdrawal(NamedTuple):
     """The entry that the payout explains."""
     codes: list[str]
     rejection: str
-    clearance: Clearance
-    """What the books service reports. It is looked up only before the redemption."""
 
 
 class PayoutClaim(NamedTuple):
@@ -78,6 +74,8 @@ class Survey:
     """The part of the issuer's balance that no known withdrawal explains. It can be negative."""
     waiting_minor: int
     """The total of the postponed withdrawals, which `withdrawals` omits until their turn."""
+    checked_ms: int
+    """The certified time at which the blocks were read."""
     stop_reasons: list[str]
     """While there are any, nothing is issued, redeemed, paid out or published."""
 
@@ -104,7 +102,7 @@ class Surveyor:
     async def take_survey(self) -> Survey:
         """Read new messages and withdrawals, and then look up every unfinished step."""
         config, store = self._config, self._store
-        blocked_references = await self._ledger.fetch_blocked_references()
+        blocks = await self._ledger.fetch_blocks()
         has_whole_history = await self._find_withdrawals()
         # Read before the lookups, so that a rival's redemption does not look like missing money.
         balance_minor = await self._ledger.fetch_balance_minor()
@@ -113,7 +111,7 @@ class Surveyor:
         with store.transaction():
             closing, unlisted = store.read_closing(), store.list_unlisted_entries()
             open_entries = store.list_open_entries()
-            store.update_blocks(blocked_references, knows_seizures=has_whole_history)
+            store.update_blocks(blocks.references, knows_seizures=has_whole_history)
             holds = store.read_due_withdrawals()
             refunds_minor, held_minor = store.sum_postponed_withdrawals()
             reports = {row: self._read_reports(row) for row in holds}
@@ -153,6 +151,7 @@ class Surveyor:
             position,
             stray_minor,
             refunds_minor + held_minor,
+            blocks.time_ms,
             stop_reasons,
         )
 
@@ -198,7 +197,6 @@ class Surveyor:
     ) -> OpenWithdrawal:
         keys = step_keys.derive_withdrawal_keys(self._config, withdrawal.position)
         redeemed, ending, rtgs_account = Lookup(), Lookup(), ""
-        clearance: Clearance = "pending"
         if not withdrawal.redemption_note:
             redeemed = await self._ledger.look_up(keys.redemption)
             withdrawal = record_redemption(self._store, withdrawal, redeemed)
@@ -208,7 +206,6 @@ class Surveyor:
             ending, hold = redeemed, Hold.SEIZED
         else:
             rtgs_account = await self._find_rtgs_account(withdrawal.payer)
-            clearance = await self._ledger.fetch_clearance(withdrawal)
         redemption, day, nonce = step_keys.parse_redemption_note(withdrawal.redemption_note)
         claim = self._claims.get(withdrawal.position)
         facts = WithdrawalFacts(
@@ -222,21 +219,13 @@ class Surveyor:
             is_refused=bool(codes) and set(codes) <= set(self._config.final_codes),
             is_day_reconciled=self._config.first_day <= day <= closing.day,
             hold=hold if redemption is Redemption.NONE else Hold.NONE,
-            screening=self._interpret_clearance(clearance),
         )
         debit = None
         if redemption is Redemption.FOR_PAYOUT and ending.use is not Use.SETTLED:
             exact_debits = (entry for entry in debits if -entry.amount_minor == facts.amount_minor)
             debit = next(exact_debits, None)
         rejection = redeemed.rejection or ending.rejection
-        return OpenWithdrawal(
-            withdrawal, facts, keys, rtgs_account, debit, codes, rejection, clearance
-        )
-
-    def _interpret_clearance(self, clearance: Clearance) -> Screening:
-        if clearance == "clear" or (clearance != "blocked" and not self._config.require_screening):
-            return Screening.CLEAR
-        return Screening.UNSCREENED if clearance == "unscreened" else Screening.PENDING
+        return OpenWithdrawal(withdrawal, facts, keys, rtgs_account, debit, codes, rejection)
 
     async def _examine_entry(self, entry: Entry, unpaid_amounts: set[int]) -> OpenEntry:
         key = step_keys.derive_entry_key(self._config, entry.reference)

@@ -104,7 +104,7 @@ class ReserveWorker:
                     f"`tallystick reserve status` lists no withdrawal {position}"
                 )
             if item.facts.is_held:
-                raise OperationalError("this withdrawal is blocked or seized, or awaits screening")
+                raise OperationalError("this withdrawal is blocked or seized")
             resolved = item._replace(facts=item.facts._replace(is_resolved=True, holds_nonce=False))
             use = await self._advance_withdrawal(resolved, survey)
         if use is Use.MARKED:
@@ -164,7 +164,7 @@ class ReserveWorker:
     async def _redeem(self, item: OpenWithdrawal, survey: Survey, note: bytes) -> Use:
         """Redeem and continue at once, because a payout is lost if the process ends in between."""
         lookup = await self.ledger.redeem(
-            item.keys.redemption, note, item.withdrawal, item.clearance
+            item.keys.redemption, note, item.withdrawal, survey.checked_ms
         )
         withdrawal = record_redemption(self._store, item.withdrawal, lookup)
         if withdrawal.redemption_note != note:  # the next survey finds out what the ledger has

@@ -4,8 +4,8 @@ Two processes each choose a step and take it any time later, or crash. A survey 
 RTGS's messages and the ledger's latest outcomes, which covers every lost, late or repeated message
 and every restored store. The RTGS may drop or refuse a payout, and remembers no earlier copy.
 
-With screening, a result, a hit, a block and its lift can come at any time, also between a decision
-and its step. Officers seize only an unredeemed withdrawal, after every signed `Redeem` has expired.
+With blocks, a block and its lift can come at any time, also between a decision and its step.
+Officers seize only an unredeemed withdrawal, after every signed `Redeem` has expired.
 """
 
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ from types import ModuleType
 from typing import NamedTuple
 
 from tallystick.services.reserve import decisions
-from tallystick.services.reserve.decisions import Hold, Redemption, Screening, Step, Use
+from tallystick.services.reserve.decisions import Hold, Redemption, Step, Use
 
 BOOLEANS = (False, True)
 REDEMPTIONS = {Step.REDEEM_FOR_PAYOUT, Step.REDEEM_FOR_REFUND}
@@ -39,7 +39,6 @@ class State(NamedTuple):
     is_day_closed: bool = False
     is_credit_returned: bool = False
     processes: tuple[Process, ...] = (Process(), Process())
-    screening: Screening = Screening.CLEAR
     hold: Hold = Hold.NONE
     has_ignored_hold: bool = False
 
@@ -58,12 +57,12 @@ class ReserveModel:
     surplus: int
     """A large surplus disables the backing check. A negative one is a shortfall."""
     is_registered: bool
-    result: Screening | None = None
-    """What screening finds without a hit. If it is set, the credit is already issued."""
+    has_blocks: bool = False
+    """Whether the withdrawal can be blocked. If so, the credit is already issued."""
     rules: ModuleType = decisions
 
     def initial_state(self) -> State:
-        return State(Use.SETTLED, screening=Screening.PENDING) if self.result else State()
+        return State(Use.SETTLED) if self.has_blocks else State()
 
     def canonicalize(self, state: State) -> State:
         processes = sorted(state.processes, key=lambda process: (process.step.value, process[1]))
@@ -81,9 +80,8 @@ class ReserveModel:
             > 1,
             "marked as paid without a payout": state.ending is Use.MARKED
             and not (state.payouts or is_seized),
-            "redeemed without clearance": state.has_ignored_hold,
+            "redeemed despite a block": state.has_ignored_hold,
             "seized another bank's money": is_seized and state.redemption is not Redemption.NONE,
-            "paid without screening": self.result is Screening.UNSCREENED and state.orders,
             "paid an unregistered party": not self.is_registered
             and (state.orders or state.credit is Use.SETTLED),
             "acted during a shortfall": self.surplus < 0
@@ -94,9 +92,9 @@ class ReserveModel:
 
     def iter_transitions(self, state: State) -> Iterator[tuple[str, State]]:
         yield from iter_rtgs_events(state)
-        if self.result and state.redemption is Redemption.NONE:
-            yield from iter_screening_events(state, self.result)
-        is_held = state.screening is Screening.PENDING or state.hold is not Hold.NONE
+        if self.has_blocks and state.redemption is Redemption.NONE:
+            yield from iter_block_events(state)
+        is_held = state.hold is not Hold.NONE
         for process, other in (state.processes, state.processes[::-1]):
             yield "crash", state._replace(processes=(Process(), other))
             if process.step is Step.WAIT:
@@ -145,13 +143,10 @@ class ReserveModel:
                 is_day_reconciled=is_reconciled,
                 is_resolved=is_resolved,
                 hold=state.hold,
-                screening=state.screening,
             )
 
 
-def iter_screening_events(state: State, result: Screening) -> Iterator[tuple[str, State]]:
-    yield "clear", state._replace(screening=result)
-    yield "hit", state._replace(screening=Screening.PENDING)
+def iter_block_events(state: State) -> Iterator[tuple[str, State]]:
     if state.hold is Hold.NONE:
         yield "block", state._replace(hold=Hold.BLOCKED)
     if state.hold is Hold.BLOCKED:

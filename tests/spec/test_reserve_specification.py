@@ -12,8 +12,7 @@ from tests.spec.search import search
 
 STATES_MAX = 20_000
 EXACT, SURPLUS, SHORTFALL, UNREGISTERED = (0, True), (5, True), (-1, True), (0, False)
-SCREENED = 0, True, decisions.Screening.CLEAR
-UNSCREENED = 0, True, decisions.Screening.UNSCREENED
+BLOCKED = 0, True, True
 
 MUTANTS = {
     "resends": ("if facts.holds_nonce else", "if True else", EXACT),
@@ -23,16 +22,14 @@ MUTANTS = {
     "refunds before the statement": (" and facts.is_day_reconciled", "", SURPLUS),
     "refunds despite a debit": ("if facts.is_debited:\n", "if False:\n", SURPLUS),
     "assumes a payout": ("if facts.is_debited:\n", "if not facts.holds_nonce:\n", EXACT),
-    "pays anyone": ("self.is_registered and ", "", UNREGISTERED),
-    "pays before screening": (" and self.screening is not Screening.PENDING", "", SCREENED),
-    "pays without a message": (" and self.screening is not Screening.UNSCREENED", "", UNSCREENED),
-    "ignores a block": ("self.hold is Hold.NONE", "self.hold is not Hold.SEIZED", SCREENED),
-    "ignores a seizure": ("self.hold is Hold.NONE", "self.hold is not Hold.BLOCKED", SCREENED),
-    "assumes a seizure": ("facts.hold is Hold.SEIZED", "True", SCREENED),
-    "lets the operator refund a hit": (
+    "pays anyone": (" or not facts.is_registered", "", UNREGISTERED),
+    "ignores a block": ("self.hold is not Hold.NONE", "self.hold is Hold.SEIZED", BLOCKED),
+    "ignores a seizure": ("self.hold is not Hold.NONE", "self.hold is Hold.BLOCKED", BLOCKED),
+    "assumes a seizure": ("facts.hold is Hold.SEIZED", "True", BLOCKED),
+    "lets the operator refund a blocked amount": (
         "facts.is_held:",
         "facts.is_held and not facts.is_resolved:",
-        SCREENED,
+        BLOCKED,
     ),
     "issues to anyone": ("facts.is_funding and ", "", UNREGISTERED),
     "issues while stopped": (" and not is_stopped", "", SHORTFALL),
@@ -41,14 +38,14 @@ MUTANTS = {
 }
 
 
-@pytest.mark.parametrize("scope", [EXACT, SURPLUS, SHORTFALL, UNREGISTERED, SCREENED, UNSCREENED])
+@pytest.mark.parametrize("scope", [EXACT, SURPLUS, SHORTFALL, UNREGISTERED, BLOCKED])
 def test_supply_stays_backed_and_nothing_is_paid_twice(scope) -> None:
     result = search(ReserveModel(*scope), STATES_MAX)
     assert not result.violation, result.trace
     assert result.states > 100
 
 
-@pytest.mark.parametrize("scope", [EXACT, SCREENED])
+@pytest.mark.parametrize("scope", [EXACT, BLOCKED])
 def test_both_transfers_can_finish_from_every_state(scope) -> None:
     model = ReserveModel(*scope)
     predecessors, pending = defaultdict(set), [model.initial_state()]

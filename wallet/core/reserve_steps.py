@@ -3,7 +3,7 @@
 Changing how a key or an id is derived would repeat past steps.
 """
 
-from typing import Final, Literal
+from typing import Final
 
 import msgspec
 
@@ -14,9 +14,6 @@ ATTEMPTS_MAX: Final = 2**16
 """Almost two years of rejections."""
 STEP_VALID_FOR_MS: Final = 600_000
 """The longest validity of a step. The seizure of a withdrawal waits this long after its block."""
-
-Clearance = Literal["blocked", "pending", "unscreened", "clear"]
-"""A withdrawal's screening, with the most restrictive value first."""
 
 _KEY: Final = Tag(b"tallystick/reserve/key")
 _ATTEMPT: Final = Tag(b"tallystick/reserve/attempt")

@@ -13,7 +13,6 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Change, ChangePolicy
 from tallystick.wallet.core.outcomes import ReceiptOutcome
 from tallystick.wallet.core.payment_request import PaymentRequest
-from tallystick.wallet.core.reserve_steps import Clearance
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import Denied, NotFound
 from tallystick.wallet.history.books_http import BooksQueries
@@ -33,7 +32,6 @@ from tallystick.wallet.history.limit_replay import LimitReplay, request_replay
 from tallystick.wallet.history.payees import Payees
 from tallystick.wallet.history.pending_events import PendingEvent, stream_verified_events
 from tallystick.wallet.history.responses import (
-    ClearanceResponse,
     RequestPayments,
     ReturnedAmountResponse,
 )
@@ -209,11 +207,6 @@ class BooksClient:
         return await self._queries.fetch_returned_amount(
             account, position, max(ledger_height, min_height)
         )
-
-    async def _fetch_clearance(self, account: AccountId, position: str, height: int) -> Clearance:
-        """Return a withdrawal's screening, from books that have indexed block `height`."""
-        path = f"/v1/accounts/{account.hex()}/withdrawals/{position}"
-        return (await self._queries._get_json(path, {}, ClearanceResponse, height)).clearance
 
     async def list_held_payments(self) -> tuple[CaseAnswer, ...]:
         """Return the unverified list of held payments, as of the nodes' current height."""

@@ -8,17 +8,10 @@ from msgspec import Meta, Struct
 from tallystick.network.proofs.history_entries import Minor, Party, PlaceText
 from tallystick.network.wire.transactions import Instruction
 from tallystick.wallet.core.outcomes import Interim
-from tallystick.wallet.core.reserve_steps import Clearance
 from tallystick.wallet.history.entries import AsOfResponse, Entry
 from tallystick.wallet.transport.responses import HexText, Text
 
 _Minor = Annotated[str, Meta(pattern=r"\A[0-9]{1,30}\Z")]
-
-
-class ClearanceResponse(Struct, frozen=True):
-    """The screening of a payment to an issuer's account."""
-
-    clearance: Clearance
 
 
 class ReturnedAmountResponse(Struct, frozen=True):

@@ -15,7 +15,10 @@ from tallystick.services.compliance.screening.hits import ID_BYTES, BlockedPayme
 from tallystick.services.database.blocks.decoded_transactions import ISSUE, SEIZE
 from tallystick.services.database.blocks.digest_cache import DigestCache
 from tallystick.services.database.cursor import decode_position
-from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.database.queries.bank_accounts import (
+    get_withdrawal_account,
+    list_pooled_accounts,
+)
 from tallystick.services.database.queries.gaps import stop_before_gap
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.store.encryption import decode_person_ids
@@ -95,7 +98,10 @@ def read_credit_legs(
 def read_credit_page(
     snapshot: ReadSnapshot, bank: int, after: int
 ) -> tuple[list[CreditLeg], int, bool]:
-    """Return the next credits, the position to continue from, and whether more may follow."""
+    """Return the next credits, the position to continue from, and whether more may follow.
+
+    Withdrawals are left out, because they need no message.
+    """
     viewer = Viewer("iso", participant=bank)
     snapshot, _ = stop_before_gap(snapshot, viewer, decode_position(after))
     position, last = snapshot.tables.payments.c.position, max(after, snapshot.last_position)
@@ -103,7 +109,8 @@ def read_credit_page(
     if has_more := len(legs) == PAGE_MAX:  # the page may end within a payment
         last = legs[-1].position
         legs += read_credit_legs(snapshot, bank, position == last)
-    return legs, last, has_more
+    issuer = get_withdrawal_account(snapshot, bank) if legs else None
+    return [leg for leg in legs if leg.payee != issuer], last, has_more
 
 
 def match_messages(

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from sqlalchemy import Select, Table, bindparam, exists, select
 
-from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
+from tallystick.network.proofs.governance_records import ISSUER, SETTLEMENT_ACCOUNT
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
@@ -120,3 +120,9 @@ def derive_root_account(genesis: Genesis, bank: int) -> bytes:
 @lru_cache(maxsize=2)
 def _derive_chain(genesis: Genesis) -> int:
     return chain_of(genesis_hash(genesis))
+
+
+def get_withdrawal_account(snapshot: ReadSnapshot, bank: int) -> bytes | None:
+    """Return the holder of a bank's `issuer` role, unless it also receives customers' payments."""
+    holder = get_role_holders(snapshot, bank).get(ISSUER)
+    return None if holder is None or holder in list_pooled_accounts(snapshot, bank) else holder

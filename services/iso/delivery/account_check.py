@@ -8,10 +8,9 @@ from sqlalchemy import Executable, Table, select
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Agent, BankTransfer, CustomerTransfer, Underlying
-from tallystick.network.proofs.governance_records import ISSUER
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.database.queries.bank_accounts import (
-    get_role_holders,
+    get_withdrawal_account,
     list_pooled_accounts,
 )
 from tallystick.services.database.read_snapshot import ReadSnapshot
@@ -19,6 +18,7 @@ from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Rejecte
 from tallystick.services.iso.interbank.message_validation import PAYMENT_TYPES, build_rejection
 from tallystick.services.iso.messages.bank_codes import is_same_bank
 from tallystick.services.iso.messages.data_subjects import bank_identifier
+from tallystick.services.iso.messages.withdrawals import is_withdrawal
 from tallystick.services.personal_data.payee_directory import build_lookup_identifier
 from tallystick.services.personal_data.payee_entry import bic_identifier
 from tallystick.services.personal_data.person_keys import KEY_LIST
@@ -72,19 +72,29 @@ def find_misrouted_withdrawals(
     withdrawal_bic: str,
     payments: Iterable[tuple[AnnouncedPayment, Message]],
 ) -> dict[bytes, RejectedMessage]:
-    """Return a rejection for each withdrawal that does not pay the holder of the issuer role.
+    """Return a rejection for each payment that has the withdrawal BIC or pays the issuer's
+    account, unless it is a withdrawal that does both.
 
     A sender without a route for the withdrawal BIC pays its head office, where nothing is paid out.
+    Any other message for the issuer's account would be paid out before its parties are screened.
     """
-    text = f"a withdrawal needs {withdrawal_bic} as InstdAgt, and a route to the issuer's account"
-    issuer, rejections = get_role_holders(snapshot, own_bank).get(ISSUER), {}
+    text = (
+        f"a withdrawal must be a pacs.009 without a cover, with {withdrawal_bic} as InstdAgt and a "
+        "route to the issuer's account"
+    )
+    issuer, rejections = get_withdrawal_account(snapshot, own_bank), {}
     for announced, message in payments:
-        transfer = message.content
-        if isinstance(transfer, BankTransfer) and announced.payee != issuer:
-            agents = transfer.instructed, transfer.creditor_agent, transfer.creditor
-            if any(agent and agent.bic == withdrawal_bic for agent in agents):
-                id_ = bytes(announced.payment)
-                rejections[id_] = build_rejection(id_, "AC03", text)
+        content = message.content
+        if announced.payee == issuer:
+            is_misrouted = not is_withdrawal(content, withdrawal_bic)
+        elif isinstance(content, BankTransfer):
+            agents = content.instructed, content.creditor_agent, content.creditor
+            is_misrouted = any(agent and agent.bic == withdrawal_bic for agent in agents)
+        else:
+            continue
+        if is_misrouted:
+            id_ = bytes(announced.payment)
+            rejections[id_] = build_rejection(id_, "AC03", text)
     return rejections
 
 

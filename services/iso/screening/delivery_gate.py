@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from sqlalchemy import Connection, Select, bindparam, select, update
 
 from tallystick.common.clock import unix_ms
+from tallystick.network.iso20022.messages import read
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.compliance.cases.unlisted_hits import hold_credit
@@ -37,6 +38,7 @@ from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.payment.payment_lookup import SettledPayment
+from tallystick.services.iso.messages.withdrawals import is_withdrawal
 from tallystick.services.iso.screening.customer_sides import mark_customers
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tallystick.services.iso.screening.returned_parties import Originals, read_originals
@@ -96,9 +98,10 @@ class DeliveryGate:
     Its methods run in the caller's transactions, so screening adds no commit.
     """
 
-    def __init__(self, vault: Vault, bank: int) -> None:
+    def __init__(self, vault: Vault, bank: int, withdrawal_bic: str = "") -> None:
         self._vault = vault
         self._bank = bank
+        self._withdrawal_bic = withdrawal_bic
         self._restores: tuple[RestoreWitness, Callable[[], Awaitable[bool]]] | None = None
         self._caught_up_ms = 0
         """The latest restore since which the books are known to have reached the ledger."""
@@ -247,8 +250,9 @@ class DeliveryGate:
             if not gates.claim_release(snapshot, self._bank, references, unix_ms()):
                 return False
         delete_requests(connection, list(results))
-        interbank_store.mark_delivered(connection, list(screened), is_screened=True)
-        interbank_store.mark_delivered(connection, [*delivered - {*screened}], is_screened=False)
+        checked = {key for key, item in screened.items() if not self._is_withdrawal(item.payment)}
+        interbank_store.mark_delivered(connection, list(checked), is_screened=True)
+        interbank_store.mark_delivered(connection, list(delivered - checked), is_screened=False)
         return True
 
     def _read_results(
@@ -294,9 +298,17 @@ class DeliveryGate:
             position=None,
             until_ms=message.payment.until_ms,
             people=message.row.people,
-            parties=parties,
+            parties=() if self._is_withdrawal(message.payment) else parties,
             commitment=message.row.root,
         )
+
+    def _is_withdrawal(self, payment: AnnouncedPayment) -> bool:
+        """A withdrawal has no parties to screen: the paying bank gets its own money back."""
+        bic = self._withdrawal_bic
+        if not bic or bic.encode() not in payment.document:
+            return False
+        (message,) = read([payment.document])
+        return is_withdrawal(message.content, bic)
 
 
 def find_withheld(connection: Connection, bank: int, keys: Collection[Key]) -> dict[Key, bool]:

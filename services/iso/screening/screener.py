@@ -65,9 +65,14 @@ class MessageScreening:
     """Requests the screening of one bank's messages."""
 
     def __init__(
-        self, database: Database, vault: Vault, bank: int, now_ms: Callable[[], int]
+        self,
+        database: Database,
+        vault: Vault,
+        bank: int,
+        now_ms: Callable[[], int],
+        withdrawal_bic: str = "",
     ) -> None:
-        self.gate = DeliveryGate(vault, bank)
+        self.gate = DeliveryGate(vault, bank, withdrawal_bic)
         self.debtors = ListedDebtors(database, vault, bank)
         self._database = database
         self._vault = vault
@@ -249,8 +254,10 @@ def _list_request_keys(payer: bytes, rows: Sequence[MessageRow]) -> list[bytes]:
     return [build_key(payer, row.key) for row in rows for build_key in builders]
 
 
-async def start_screening(database: Database, vault: Vault, bank: int) -> MessageScreening:
+async def start_screening(
+    database: Database, vault: Vault, bank: int, withdrawal_bic: str = ""
+) -> MessageScreening:
     """Return a gateway's screening, which knows whether stored hits may stop a debtor."""
-    screening = MessageScreening(database, vault, bank, unix_ms)
+    screening = MessageScreening(database, vault, bank, unix_ms, withdrawal_bic)
     await database.read(screening.debtors.detect_earlier_hits)
     return screening

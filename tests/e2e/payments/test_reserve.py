@@ -266,35 +266,30 @@ async def test_seizure_by_hand_that_races_a_redemption_stops_the_service(
     assert [payout.amount_minor for payout in reserve.rtgs.paid] == [1_00, 2_00, 3_00]
 
 
-async def test_payout_needs_a_clear_result_and_held_withdrawals_stop_no_other(
+async def test_block_that_overtakes_a_survey_holds_its_withdrawal_and_no_other(
     reserve, monkeypatch
 ) -> None:
     monkeypatch.setattr("tallystick.services.reserve.survey.OPEN_WITHDRAWALS_MAX", 2)
     monkeypatch.setattr("tallystick.services.reserve.store.POSTPONED_PER_PASS_MAX", 1)
-    service, balance_minor = reserve.first.worker, await reserve.fetch_bank_minor()
-    service.config = replace(reserve.config, require_screening=True)
-    await reserve.withdraw("9.00")  # without a message
-    assert (await reserve.settle(), reserve.rtgs.orders) == ([], [])
-    assert await reserve.fetch_bank_minor() == balance_minor
-
-    async def fetch_clearance(withdrawal, *_):
-        return results[withdrawal.amount_minor]
-
-    results = {1_00: "pending", 2_00: "clear", 3_00: "clear"}
-    monkeypatch.setattr(service.ledger, "fetch_clearance", fetch_clearance)
-    position = await reserve.withdraw("1.00")
-    await reserve.withdraw("2.00")
-    with pytest.raises(OperationalError, match="awaits screening"):
-        await service.refund_withdrawal(position)
+    service, issuer = reserve.first.worker, reserve.config.account
+    digests = {
+        amount: (await reserve.bank.pay(issuer, amount, ASSET)).receipt.outcome.digest
+        for amount in ("1.00", "2.00")
+    }
     survey = await service.take_survey()
-    results[2_00] = "pending"  # a hit overtakes the survey
-    assert not await service.advance(survey)
-    await reserve.settle()
-    await reserve.withdraw("3.00")
-    assert await reserve.settle() == []
-    assert [payout.amount_minor for payout in reserve.rtgs.orders] == [3_00]
-    assert sum(item.amount_minor for item in await list_items(reserve)) == 1_00 + 2_00
-    results = dict.fromkeys(results, "clear")
+    assert [item.facts.is_held for item in survey.withdrawals] == [False, False]
+    async with reserve.network.wallet("central-bank") as root:
+        for amount, digest in digests.items():
+            flag = RestrictionFlag.BLOCK_AMOUNT
+            assert await root.restrict(issuer, flag, amount=amount, asset=ASSET, reference=digest)
+        await reserve.withdraw("3.00")  # the ledger would redeem this money for the blocked ones
+        assert not await service.advance(survey)
+        for _ in "postponed", "paid":
+            assert await reserve.settle() == []
+        assert [payout.amount_minor for payout in reserve.rtgs.orders] == [3_00]
+        assert sum(item.amount_minor for item in await list_items(reserve)) == 1_00 + 2_00
+        for digest in digests.values():
+            assert await root.lift(issuer, reference=digest)
     assert (await reserve.settle(), await list_items(reserve)) == ([], [])
     assert (len(reserve.rtgs.paid), await reserve.fetch_surplus_minor()) == (3, 0)
 

@@ -204,6 +204,13 @@ def test_every_wrong_setting_is_reported(config) -> None:
     assert {error.partition(":")[0] for error in errors} == {*wrong, "accounts.b"}
 
 
+@pytest.mark.parametrize("value", ["true", "false"])
+def test_settings_file_of_0_6_0_still_loads(config, tmp_path, value) -> None:
+    path = tmp_path / "reserve.toml"
+    path.write_text(f"require_screening = {value}\n{path.read_text()}")
+    assert load_config(path) == config
+
+
 def test_ledger_ids_never_change(config) -> None:
     keys = step_keys.derive_withdrawal_keys(config, "7-1")
     steps = step_keys.derive_entry_key(config, "E1"), keys.redemption, keys.ending

@@ -54,29 +54,33 @@ async def test_credit_to_a_customer_has_its_own_kind_and_no_return(
             assert [route.obstacle and route.obstacle.reason for route in routes] == reasons
 
 
-async def test_withdrawal_that_would_not_pay_the_issuer_role_is_rejected(
+async def test_withdrawal_bic_and_issuers_account_take_only_a_plain_pacs009_for_both(
     fake_ledger, tmp_path, monkeypatch
 ):
     payer, root = map(fake_ledger.get_root_holder, (ALDER, BIRCH))
     issuer, customer = fake_ledger.open(BIRCH), fake_ledger.open(BIRCH)
-    monkeypatch.setattr(account_check, "get_role_holders", lambda *_: {"issuer": issuer.account})
-    cases = [
-        ("RSV", root, "AC03"),
-        ("RSV", customer, "AC03"),
-        ("RSV", issuer, None),
-        ("500", root, None),
-    ]
+    monkeypatch.setattr(account_check, "get_withdrawal_account", lambda *_: issuer.account)
     cover = sample_document("pacs.009.001.08")
     plain = re.sub("<UndrlygCstmrCdtTrf>.*</UndrlygCstmrCdtTrf>", "", cover, flags=re.DOTALL)
+    cases = [
+        (plain, "RSV", root, "AC03"),
+        (plain, "RSV", customer, "AC03"),
+        (plain, "RSV", issuer, None),
+        (plain, "500", root, None),
+        (plain, "500", issuer, "AC03"),
+        (cover, "RSV", issuer, "AC03"),
+        (sample_document(), "RSV", issuer, "AC03"),
+    ]
     async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
         birch.receiver.set_withdrawal_bic("BANKFRPPRSV")
-        for (branch, payee, code), uetr in zip(cases, make_uetrs(4), strict=True):
-            text = plain.replace(UETR, uetr).replace("BANKFRPPXXX", f"BANKFRPP{branch}")
+        for (document, branch, payee, code), uetr in zip(cases, make_uetrs(7), strict=True):
+            text = document.replace(UETR, uetr).replace("BANKFRPPXXX", f"BANKFRPP{branch}")
             message = parse_single_message(text)
-            id_ = derive_payment_id("pacs.009", uetr)
+            id_ = derive_payment_id(message.name, uetr)
             payment = make_outbound_payment(fake_ledger, payer, payee, payment=id_, message=message)
             (result,) = await alder.sender.hand_over(BIRCH, [payment])
             assert getattr(result, "code", None) == code, result
+            assert code is None or "a withdrawal must be" in str(result)
 
 
 async def test_return_is_screened_with_the_resent_original_that_was_paid(fake_ledger, tmp_path):
