@@ -93,8 +93,9 @@ class ScreeningSettings:
     Two reviewers sign this number.
     """
     instant_exempt_lists: tuple[str, ...] = ()
-    """The lists against which the payer and the payee of an instant payment are not screened, as
-    under Article 5d of Regulation (EU) 260/2012. Two reviewers sign this.
+    """The lists against which the payer and the payee of an instant payment in euro within the EEA
+    are not screened. Under Article 5d of Regulation (EU) 260/2012, only the EU's lists qualify. Two
+    reviewers sign this.
     """
 
 

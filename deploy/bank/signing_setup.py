@@ -11,6 +11,7 @@ from tallystick.deploy.bank.store_setup import Store
 from tallystick.deploy.compliance.screening_log import pin_log
 from tallystick.services.compliance.screening import signed_log
 from tallystick.services.compliance.screening.policy import (
+    EXEMPTION_SCOPE,
     Exemption,
     Policy,
     Settings,
@@ -54,6 +55,7 @@ async def plan_signed_screening(store: Store) -> list[Change]:
         if policy.needs_signatures(exemption):
             names = ", ".join(exemption.lists)
             step = f"Ask two reviewers to exempt instant payments from these lists: {names}."
+            step += f" {EXEMPTION_SCOPE}"
         description = f"{description} {step}".strip()
 
     async def apply() -> None:

@@ -177,7 +177,7 @@ async def _assemble_gateway(
     books, bank, writer = reporter.books, reporter.bank, reporter.by
     database = books.database
     outbox = Outbox(database, unix_ms, config.folder if config.deliver_to == "folder" else None)
-    screening = await start_screening(database, vault, bank, config.withdrawal_bic)
+    screening = await start_screening(database, vault, bank, config.bic, config.withdrawal_bic)
     await (witness := RestoreWitness(database, vault, config.folder / ".witness")).start()
     ProcessMetrics(registry := CollectorRegistry())
     metrics, gate = GatewayMetrics(registry, database, unix_ms), screening.gate

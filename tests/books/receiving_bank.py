@@ -64,6 +64,8 @@ class Incoming:
 class ReceivingBank:
     """Drives the gateway's delivery and the fraud service step by step."""
 
+    bic = "BANKFRPPXXX"
+
     def __init__(self, bank: HitBank, folder: Path) -> None:
         self.bank, self.folder = bank, folder
         self.ledger, self.scenario, self.harness = bank.fake_ledger, bank.scenario, bank.harness
@@ -97,7 +99,9 @@ class ReceivingBank:
         self.bank.screening.restart()
         self.run(self.bank.screening.screener.reload_lists())
         self.bank.restart_service()
-        self.screening = self.run(start_screening(self.database, self.vault, ALDER, withdrawal_bic))
+        self.screening = self.run(
+            start_screening(self.database, self.vault, ALDER, self.bic, withdrawal_bic)
+        )
         self.outbox = Outbox(self.database, clock, self.folder if uses_folders else None)
         gate, own_accounts = self.screening.gate, OwnAccounts(ALDER, frozenset())
         self.delivery = InboundDelivery(
@@ -115,11 +119,13 @@ class ReceivingBank:
         """Use up an id with a marker, as the gateway's `RefusalRecorder` does."""
         self.ledger.seal(self.ledger.make_transfer(self.account, self.account, 1, payment_id=id_))
 
-    def announce(self, debtor: str, payee: AccountHolder | None = None, edit=str) -> Incoming:
+    def announce(
+        self, debtor: str, payee: AccountHolder | None = None, edit=str, asset="USD"
+    ) -> Incoming:
         """Receive the message of a payment that has not been submitted yet."""
         payee, uetr, salt = payee or self.account, str(uuid.uuid4()), urandom(32)
         text = sample_document().replace(UETR, uetr).replace("Müller &amp; Söhne", debtor)
-        text = edit(text).replace('"EUR">1250.75', '"USD">12.50')
+        text = edit(text).replace('"EUR">1250.75', f'"{asset}">12.50')
         message = parse_single_message(text.replace("DE89370400440532013000", make_iban()))
         uetr = get_uetr(message)
         id_, until_ms = derive_payment_id(message.name, uetr), self.ledger.now_ms + 600_000
@@ -128,7 +134,7 @@ class ReceivingBank:
             payment=id_,
             payer=self.birch.account,
             payee=payee.account,
-            asset="USD",
+            asset=asset,
             amount_minor=AMOUNT_MINOR,
             until_ms=until_ms,
             salt=salt,
@@ -143,7 +149,7 @@ class ReceivingBank:
         )
         self.store_message(new)
         raw = self.ledger.make_transfer(
-            self.birch, payee, AMOUNT_MINOR, payment_id=id_, payload_root=root
+            self.birch, payee, AMOUNT_MINOR, asset, payment_id=id_, payload_root=root
         )
         return Incoming(uetr, new, raw, payee != self.account)
 

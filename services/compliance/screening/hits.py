@@ -77,6 +77,13 @@ _UNCLEARED_IDS: Final = select(HITS.c.id).where(
 """Every screened batch runs this query, which usually finds nothing, so it is built only once."""
 
 
+class EeaInstant(Struct, frozen=True, omit_defaults=True):
+    """Says that a message shows an instant payment in euro between banks in the EEA."""
+
+    sender: tuple[str, bytes] | None = None
+    """For an incoming payment, the BIC that its sender claims, and the account that pays."""
+
+
 class ScreenedParty(Struct, frozen=True, omit_defaults=True):
     """A person, organization or bank as the bank knows it."""
 
@@ -101,6 +108,8 @@ class ScreenedParty(Struct, frozen=True, omit_defaults=True):
     """Whether a message names the party as the customer on this bank's side of the payment."""
     is_instant: bool = False
     """Whether the party is the debtor or the creditor of an instant payment."""
+    eea_instant: EeaInstant | None = None
+    """Set on that debtor and creditor if an exemption under Article 5d can cover the payment."""
     has_directory_details: bool = False
     """Whether a message's party has the type, date of birth and country of its directory entry."""
 
@@ -307,7 +316,7 @@ def add_hit(
         person=vault.get_or_create_person(*party.marks),
         state="open",
         found_ms=now_ms,
-        party=msgspec.structs.replace(party, is_instant=False),
+        party=msgspec.structs.replace(party, is_instant=False, eea_instant=None),
         matches=tuple(msgspec.structs.replace(match, content=b"") for match in matches),
         is_freeze=party.role == FROZEN_CUSTOMER,
     )

@@ -28,6 +28,13 @@ EntryReader: TypeAlias = Callable[[int], bytes]
 NAMES_STATED_MAX: Final = 20
 
 
+EXEMPTION_SCOPE: Final = (
+    "This covers only payments in euro between banks in the EEA. Only lists of the EU's targeted "
+    "financial restrictive measures qualify (Article 5d of Regulation (EU) 260/2012), and no UN, "
+    "US, UK, national or internal list."
+)
+
+
 class _Change(Struct, frozen=True, tag=True, forbid_unknown_fields=True):
     """The names of the subclasses and their fields are stored and signed."""
 
@@ -96,10 +103,14 @@ class Revocation(_Change, frozen=True):
     sentences: list[str]
 
 
-class Exemption(_Change, frozen=True):
+class Exemption(_Change, frozen=True, omit_defaults=True):
     """Names the lists against which an instant payment's payer and payee are not screened."""
 
     lists: list[str]
+    states_scope: bool = False
+    """Whether the signed text includes `EXEMPTION_SCOPE`, which applies either way. Signatures
+    from release 0.6.0 are over a text without it.
+    """
 
 
 Change: TypeAlias = (
@@ -376,10 +387,11 @@ class Policy(Struct):
 
     def _describe(self, change: Change) -> str:
         if isinstance(change, Exemption):
-            return (
+            text = (
                 "Stop screening the payer and the payee of instant payments against these lists: "
                 f"{', '.join(change.lists)}."
             )
+            return f"{text} {EXEMPTION_SCOPE}" if change.states_scope else text
         if isinstance(change, Settings):
             if not change.four_eyes:
                 return "Stop requiring signatures to clear a hit or to weaken screening."

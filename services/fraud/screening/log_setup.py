@@ -55,7 +55,8 @@ def update_log(
     if policy.needs_acceptance:
         signed_log.request_change(connection, bank, Acceptance())
         return pin
-    exemption, signed_exemption = Exemption(list(exempt_lists)), Exemption([*policy.exempt_lists])
+    exemption = Exemption(list(exempt_lists), states_scope=True)
+    signed_exemption = Exemption(list(policy.exempt_lists), states_scope=True)
     for target, current in (exemption, signed_exemption), (settings, policy.settings):
         if target == current:
             signed_log.withdraw_proposal(connection, bank, get_subject(target))

@@ -4,8 +4,9 @@ Both rules need a directory entry with the account and the name that the message
 for a payment without a match, and neither removes a match for which a hit is open or confirmed.
 
 - The customer is matched with the entry's type, date of birth and country.
-- The debtor and the creditor of an instant payment are not matched against the exempt lists, if the
-  account's holders are clear against the current lists (Article 5d of Regulation (EU) 260/2012).
+- The debtor and the creditor of an instant payment in euro within the EEA are not matched against
+  the exempt lists, if the account's holders are clear against the current lists (Article 5d of
+  Regulation (EU) 260/2012).
 """
 
 from collections.abc import Sequence
@@ -15,7 +16,12 @@ from typing import NamedTuple
 from msgspec.structs import replace
 from sqlalchemy import Connection
 
-from tallystick.services.compliance.screening.hits import Hit, ScreenedParty, load_hits_for_people
+from tallystick.services.compliance.screening.hits import (
+    EeaInstant,
+    Hit,
+    ScreenedParty,
+    load_hits_for_people,
+)
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.fraud.screening.bank_parties import read_account_holders
 from tallystick.services.fraud.screening.decision import Evidence, collect_evidence
@@ -25,6 +31,8 @@ from tallystick.services.fraud.screening.loaded_lists import LoadedLists, get_tr
 from tallystick.services.fraud.screening.namesakes import NO_DETAILS
 from tallystick.services.fraud.screening.signature_check import SignatureCheck
 from tallystick.services.personal_data.holdings import HoldingGraph
+from tallystick.services.personal_data.payee_directory import find_accounts
+from tallystick.services.personal_data.payee_entry import bic_identifier
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 
@@ -50,7 +58,7 @@ class PaymentMatcher:
         """Match one payment's parties, whose free text must already be expanded."""
         evidence = collect_evidence(lists, parties, is_complete)
         own = next((party for party in parties if party.is_own and party.has_account), None)
-        if own is None or not any(party.is_own or party.is_instant for party in evidence.matches):
+        if own is None or not any(party.is_own or party.eea_instant for party in evidence.matches):
             return evidence
         account = await self.books.run_query(self._read_account, bank, own.mark)
         if not (entries := _find_entries(own, account)):
@@ -59,7 +67,7 @@ class PaymentMatcher:
         detailed = [_add_details(party, entry) for party in named for entry in entries]
         others = [party for party in parties if party not in named]
         evidence = collect_evidence(lists, [*others, *detailed], is_complete)
-        if account.uncleared_hits or not any(party.is_instant for party in evidence.matches):
+        if account.uncleared_hits or not any(party.eea_instant for party in evidence.matches):
             return evidence
         holder_matches = collect_evidence(lists, account.holders, True).matches
         findings = [Finding(bank, *match, None) for match in holder_matches.items()]
@@ -87,12 +95,25 @@ class PaymentMatcher:
         if set(read_party_states(connection, self.vault, holder_findings).values()) - {"cleared"}:
             return evidence
         matches = dict(evidence.matches)
-        for party in (party for party in evidence.matches if party.is_instant):
+        for party in evidence.matches:
+            if not (
+                party.eea_instant and self._has_known_sender(connection, bank, party.eea_instant)
+            ):
+                continue
             person = self.vault.get_or_create_person(*party.marks)
             if not self._read_uncleared_hits(connection, bank, {person}):
                 kept = (match for match in matches[party] if match.list_name not in exempt_lists)
                 matches[party] = tuple(kept)
         return evidence._replace(matches={party: kept for party, kept in matches.items() if kept})
+
+    def _has_known_sender(self, connection: Connection, bank: int, payment: EeaInstant) -> bool:
+        """Return whether the bank's own directory has the sender's BIC for the paying account."""
+        if payment.sender is None:
+            return True
+        bic, payer = payment.sender
+        branch, head_office = bic_identifier(bic), bic_identifier(bic[:8])
+        accounts = find_accounts(connection, self.vault, bank, {branch, head_office})
+        return accounts.get(branch, accounts.get(head_office)) == payer
 
 
 def _find_entries(party: ScreenedParty, account: _Account) -> list[ScreenedParty]:

@@ -19,7 +19,7 @@ from tallystick.network.iso20022.values import (
     Underlying,
 )
 
-_EEA: Final = frozenset(
+EEA: Final = frozenset(
     """
     AT BE BG CY CZ DE DK EE ES FI FR GR HR HU IE IS IT LI LT LU LV MT NL NO PL PT RO SE SI SK
     AX GF GP MF MQ RE YT
@@ -69,7 +69,7 @@ def _list_missing_party_fields(
     }
     is_domestic = len(countries) == 1 and None not in countries
     settling_countries = {agent.bic[4:6] for agent in settling_agents if agent.bic}
-    in_eea = (countries | settling_countries) <= _EEA
+    in_eea = (countries | settling_countries) <= EEA
     has_address = payer.country and (payer.town or payer.has_address_lines)
     is_identified = has_address or payer.bic or payer.lei or payer.other_ids
     requirements = (

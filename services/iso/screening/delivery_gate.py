@@ -40,6 +40,7 @@ from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.payment.payment_lookup import SettledPayment
 from tallystick.services.iso.messages.withdrawals import is_withdrawal
 from tallystick.services.iso.screening.customer_sides import mark_customers
+from tallystick.services.iso.screening.eea_instant import mark_eea_instant
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tallystick.services.iso.screening.returned_parties import Originals, read_originals
 from tallystick.services.iso.screening.unapplied_credits import (
@@ -98,10 +99,10 @@ class DeliveryGate:
     Its methods run in the caller's transactions, so screening adds no commit.
     """
 
-    def __init__(self, vault: Vault, bank: int, withdrawal_bic: str = "") -> None:
+    def __init__(self, vault: Vault, bank: int, bic: str = "", withdrawal_bic: str = "") -> None:
         self._vault = vault
         self._bank = bank
-        self._withdrawal_bic = withdrawal_bic
+        self._bic, self._withdrawal_bic = bic, withdrawal_bic
         self._restores: tuple[RestoreWitness, Callable[[], Awaitable[bool]]] | None = None
         self._caught_up_ms = 0
         """The latest restore since which the books are known to have reached the ledger."""
@@ -291,6 +292,10 @@ class DeliveryGate:
             is_incoming=True,
             is_instant=message.row.key in offered,
         )
+        payment = message.payment
+        parties = mark_eea_instant(
+            parties, payment.document, payment.asset, self._bic, payment.payer
+        )
         return ScreeningRequest(
             key=message.request_key,
             bank=self._bank,
@@ -298,7 +303,7 @@ class DeliveryGate:
             position=None,
             until_ms=message.payment.until_ms,
             people=message.row.people,
-            parties=() if self._is_withdrawal(message.payment) else parties,
+            parties=() if self._is_withdrawal(payment) else parties,
             commitment=message.row.root,
         )
 

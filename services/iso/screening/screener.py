@@ -15,6 +15,7 @@ from sqlalchemy import Connection
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.messages import Message, salvage_messages
+from tallystick.network.iso20022.values import CustomerTransfer
 from tallystick.services.compliance.cases.match_alerts import (
     find_unreported_hits,
     report_unpaid_payments,
@@ -39,6 +40,7 @@ from tallystick.services.iso.messages.message_ids import derive_conflict_key, is
 from tallystick.services.iso.messages.payment_status import REJECTED, Verdict
 from tallystick.services.iso.screening.customer_sides import mark_customers
 from tallystick.services.iso.screening.delivery_gate import DeliveryGate
+from tallystick.services.iso.screening.eea_instant import mark_eea_instant
 from tallystick.services.iso.screening.listed_debtors import ListedDebtors
 from tallystick.services.iso.screening.named_parties import extract_parties, names_both_customers
 from tallystick.services.iso.screening.returned_parties import read_delivered_parties
@@ -70,13 +72,14 @@ class MessageScreening:
         vault: Vault,
         bank: int,
         now_ms: Callable[[], int],
+        bic: str = "",
         withdrawal_bic: str = "",
     ) -> None:
-        self.gate = DeliveryGate(vault, bank, withdrawal_bic)
+        self.gate = DeliveryGate(vault, bank, bic, withdrawal_bic)
         self.debtors = ListedDebtors(database, vault, bank)
         self._database = database
         self._vault = vault
-        self._bank = bank
+        self._bank, self._bic = bank, bic
         self._now_ms = now_ms
         self.is_instant: Callable[[MessageRow, Message], bool] = lambda _row, _message: False
 
@@ -221,6 +224,9 @@ class MessageScreening:
             original = ()
         is_instant = self.is_instant(row, message)
         parties = mark_customers(message.name, parties, original, is_instant=is_instant)
+        if isinstance(message.content, CustomerTransfer):
+            currency = message.content.amount.currency
+            parties = mark_eea_instant(parties, message.canonical, currency, self._bic)
         payer, people = split_request_key(key)[0], split_subject_ids(row.people)
         return ScreeningRequest(key, self._bank, payer, None, until_ms, people, parties)
 
@@ -255,9 +261,9 @@ def _list_request_keys(payer: bytes, rows: Sequence[MessageRow]) -> list[bytes]:
 
 
 async def start_screening(
-    database: Database, vault: Vault, bank: int, withdrawal_bic: str = ""
+    database: Database, vault: Vault, bank: int, bic: str = "", withdrawal_bic: str = ""
 ) -> MessageScreening:
     """Return a gateway's screening, which knows whether stored hits may stop a debtor."""
-    screening = MessageScreening(database, vault, bank, unix_ms, withdrawal_bic)
+    screening = MessageScreening(database, vault, bank, unix_ms, bic, withdrawal_bic)
     await database.read(screening.debtors.detect_earlier_hits)
     return screening

@@ -24,10 +24,10 @@ from tests.unit.network.iso20022.samples import UETR, sample_document
 from tests.unit.services.books.web.held_credits import hold_back, seize
 
 
-@pytest.fixture(scope="module")
-def gateway(tmp_path_factory):
+@pytest.fixture
+def gateway(tmp_path):
     """Alder Bank issues USD, and its issuer's account has another withdrawal's money."""
-    with open_receiving_bank(tmp_path_factory.mktemp("withdrawals")) as gateway:
+    with open_receiving_bank(tmp_path) as gateway:
         scenario, ledger = gateway.scenario, gateway.ledger
         gateway.issuer = ledger.open(ALDER)
         ledger.seal(ledger.make_issue(gateway.issuer, 100_00))
@@ -63,12 +63,12 @@ def redeem_at_second_attempt(gateway):
     [("RSV", False, False), ("RSV", True, True), ("500", False, True)],
 )
 def test_only_a_withdrawals_message_is_not_screened(gateway, branch, is_cover, is_screened):
-    name = f"Korvath {'Ostrakh' if is_cover else 'Dulsimer'} {'Holding' * (branch == 'RSV')}"
+    name = "Korvath Dulsimer"
     gateway.bank.import_name(name)
     text = sample_document("pacs.009.001.08").replace("BANKFRPPXXX", f"BANKFRPP{branch}")
     if not is_cover:
         text = re.sub("<UndrlygCstmrCdtTrf>.*</UndrlygCstmrCdtTrf>", "", text, flags=re.DOTALL)
-    text = text.replace("</BICFI>", f"</BICFI><Nm>{name.strip()}</Nm>", 1)
+    text = text.replace("</BICFI>", f"</BICFI><Nm>{name}</Nm>", 1)
 
     def edit(pacs008):
         return text.replace(UETR, re.search("<UETR>(.*)</UETR>", pacs008)[1])
@@ -85,7 +85,7 @@ def test_withdrawal_without_a_message_is_not_blocked(gateway):
     withdrawal = gateway.ledger.make_transfer(gateway.birch, gateway.issuer, 1, payment_id=id_)
     id_ = derive_payment_id("pacs.008", UETR)
     other = gateway.ledger.make_transfer(gateway.birch, gateway.account, 2, payment_id=id_)
-    gateway.scenario.seal("received", withdrawal, other)
+    gateway.scenario.seal("withdrawal other", withdrawal, other)
     for _ in range(2):
         gateway.work(1, pause_ms=6_000)
         gateway.run(gateway.search.recover())
@@ -140,6 +140,7 @@ def test_case_prepares_a_seizure_only_after_every_redemption_has_expired(gateway
         "creditor": gateway.scenario.blocked.account.hex(),
         "signer": bank.root.account.hex(),
         "cosigner": bank.reviewer.account.hex(),
+        "text": "Ordered by the authority.",
     }
 
     def can_seize_at(time_ms):

@@ -8,6 +8,7 @@ from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.fraud.screening.list_import import import_list
 from tallystick.services.iso.screening.customer_sides import mark_customers
+from tallystick.services.iso.screening.eea_instant import mark_eea_instant
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tests.books.hub_customers import BAKER, ERIKA, MAX, make_order
 from tests.books.ledgers import ALDER
@@ -25,6 +26,7 @@ async def find_hits(bank, debtor, creditor, *others, records=False, **options):
     """Return the roles of a payment's parties that have an uncleared match."""
     message, screener = make_order(debtor, 1, creditor).message, bank.screener
     named = mark_customers(message.name, (*extract_parties(message.canonical), *others), **options)
+    named = mark_eea_instant(named, message.canonical, "EUR", "BANKDEFF")
     lists = screener.lists[ALDER]
     expanded = lists.expand_free_text_parties(named)
     evidence = await screener.matcher.match_parties(ALDER, lists, expanded, True)

@@ -72,6 +72,8 @@ async def test_withdrawal_bic_and_issuers_account_take_only_a_plain_pacs009_for_
         (sample_document(), "RSV", issuer, "AC03"),
     ]
     async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        birch.directory[CREDITOR_IBAN] = issuer.account
+        birch.start()
         birch.receiver.set_withdrawal_bic("BANKFRPPRSV")
         for (document, branch, payee, code), uetr in zip(cases, make_uetrs(7), strict=True):
             text = document.replace(UETR, uetr).replace("BANKFRPPXXX", f"BANKFRPP{branch}")
