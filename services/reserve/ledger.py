@@ -30,15 +30,19 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.reserve.decisions import Use
+from tallystick.services.reserve.step_keys import derive_attempt_id
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.bank_changes import ASSET_RECORD, AssetRecord
 from tallystick.wallet.core.outcomes import Outcome, Rejected, Settled
-from tallystick.wallet.core.reserve_steps import ATTEMPTS_MAX, STEP_VALID_FOR_MS, derive_attempt_id
 from tallystick.wallet.core.tx_builder import build_envelope
 from tallystick.wallet.history.entries import parse_position
 from tallystick.wallet.submission.used_ids import NoOutcome
 from tallystick.wallet.verification.settlement_accounts import fetch_settlement_account
 
+ATTEMPTS_MAX: Final = 2**16
+"""Almost two years of rejections."""
+STEP_VALID_FOR_MS: Final = 600_000
+"""The longest validity of a step. The seizure of a withdrawal must wait this long after its block."""
 TIMEOUT_S: Final = 30.0
 """The time limit of one lookup or submission. The next pass repeats it."""
 RETRY_MS: Final = 10_000

@@ -4,9 +4,12 @@ import secrets
 from datetime import date
 from typing import Final, NamedTuple
 
+import msgspec
+
+from tallystick.network.wire.digest import Tag
+from tallystick.network.wire.ids import PaymentId
 from tallystick.services.reserve.config import ReserveConfig
 from tallystick.services.reserve.decisions import Redemption
-from tallystick.wallet.core.reserve_steps import derive_redemption_key, derive_step_key
 
 PAID_NOTE: Final = b"paid-out"
 DISMISSAL_NOTE: Final = b"dismissed"
@@ -14,6 +17,8 @@ SEIZURE_NOTE: Final = b"seized"
 REFUND_REDEMPTION_NOTE: Final = b"to-refund".ljust(32, b"\0")
 
 _PAYOUT_PREFIX: Final = b"pay:"
+_KEY: Final = Tag(b"tallystick/reserve/key")
+_ATTEMPT: Final = Tag(b"tallystick/reserve/attempt")
 
 
 class WithdrawalKeys(NamedTuple):
@@ -32,10 +37,14 @@ def derive_entry_key(config: ReserveConfig, reference: str) -> bytes:
 
 def derive_withdrawal_keys(config: ReserveConfig, position: str) -> WithdrawalKeys:
     return WithdrawalKeys(
-        redemption=derive_redemption_key(config.account, config.asset, position),
+        redemption=_derive_key(config, "redeem", position),
         ending=_derive_key(config, "end", position),
         payout_id=_derive_key(config, "payout", position)[:16].hex().upper(),
     )
+
+
+def derive_attempt_id(key: bytes, attempt: int) -> PaymentId:
+    return PaymentId(_ATTEMPT.hash(key + attempt.to_bytes(4)))
 
 
 def generate_nonce() -> bytes:
@@ -55,4 +64,4 @@ def parse_redemption_note(note: bytes) -> tuple[Redemption, date, bytes]:
 
 
 def _derive_key(config: ReserveConfig, *parts: str) -> bytes:
-    return derive_step_key(config.account, config.asset, *parts)
+    return _KEY.hash(msgspec.msgpack.encode((config.account, config.asset, *parts)))

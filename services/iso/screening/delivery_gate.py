@@ -37,8 +37,8 @@ from tallystick.services.database.store.access_log import lock_access_log_head
 from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
-from tallystick.services.iso.payment.payment_lookup import SettledPayment
 from tallystick.services.iso.messages.withdrawals import is_withdrawal
+from tallystick.services.iso.payment.payment_lookup import SettledPayment
 from tallystick.services.iso.screening.customer_sides import mark_customers
 from tallystick.services.iso.screening.eea_instant import mark_eea_instant
 from tallystick.services.iso.screening.named_parties import extract_parties

@@ -14,7 +14,7 @@ from tallystick.__main__ import app
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.reserve import ledger, worker
-from tallystick.services.reserve.ledger import ReserveLedger
+from tallystick.services.reserve.ledger import STEP_VALID_FOR_MS, ReserveLedger
 from tallystick.services.reserve.open_items import iter_open_items
 from tallystick.wallet.core import reserve_statement
 from tallystick.wallet.core.reserve_statement import (
@@ -22,7 +22,6 @@ from tallystick.wallet.core.reserve_statement import (
     format_statement_name,
     verify_reserve_statement,
 )
-from tallystick.wallet.core.reserve_steps import STEP_VALID_FOR_MS
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.submission.used_ids import NoOutcome, Word
 from tests.e2e.payments.reserve_harness import (

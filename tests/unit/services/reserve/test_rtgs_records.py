@@ -17,8 +17,8 @@ from tallystick.services.reserve.ledger import HistoryPage, Withdrawal
 from tallystick.services.reserve.reconciliation import Mismatch, reconcile_next_day
 from tallystick.services.reserve.rtgs_calendar import find_payout_day
 from tallystick.services.reserve.rtgs_messages import Payout, build_payout_file
+from tallystick.services.reserve.step_keys import derive_attempt_id
 from tallystick.services.reserve.store import RETENTION, Closing, ReserveStore
-from tallystick.wallet.core.reserve_steps import derive_attempt_id
 from tests.unit.network.iso20022.status_samples import validate_xml
 
 __all__ = ["validate_xml"]
