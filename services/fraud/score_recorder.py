@@ -14,13 +14,13 @@ from zlib import crc32
 
 import msgspec
 from msgspec import Struct
-from sqlalchemy import Connection, bindparam, delete, func, insert, select, text, update
+from sqlalchemy import Connection, bindparam, delete, func, insert, select, text
 from sqlalchemy.dialects import postgresql, sqlite
 
 from tallystick.common.time_units import HOUR_MS
 from tallystick.services.compliance.alerts import NewAlert, raise_alerts
+from tallystick.services.database.store.access_log import rewind_model_position
 from tallystick.services.database.store.fraud_dispositions import has_fraud_tables
-from tallystick.services.database.tables.cases import HEADS
 from tallystick.services.database.tables.fraud import (
     HEALTH,
     LATE_MESSAGES,
@@ -246,8 +246,7 @@ def write_results(
             connection.execute(insert(NOTICES), list(batch.values()))
             announce(connection, Topic.RECORDS)
             # The alerts of a filled gap are behind the position up to which cases were opened.
-            passed = update(HEADS).where(HEADS.c.model_position >= min(batch))
-            connection.execute(passed.values(model_position=min(batch) - 1))
+            rewind_model_position(connection, min(batch))
     _expect_messages(connection, buffer.without_message, now_ms)
     raise_alerts(connection, buffer.rule_alerts, buffer.vault)
     for scored_range in buffer.scored_ranges.values():

@@ -38,6 +38,7 @@ HOLDINGS: Final = Table(
     Column("until_ms", NUMBER),
     Column("added_ms", NUMBER, nullable=False),
     Column("withdrawn_ms", NUMBER),
+    info={"owner": "personal_data"},
 )
 """One `Holding` for each key of an entry's account. Rows are deleted only by an erasure."""
 Index("holdings_account", HOLDINGS.c.account)

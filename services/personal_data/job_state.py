@@ -16,6 +16,7 @@ JOBS: Final = Table(
     STORE,
     Column("name", String(32), primary_key=True),
     Column("value", LargeBinary, nullable=False),
+    info={"owner": "personal_data"},
 )
 """At most one row for each `JobState`, in MessagePack."""
 UNUSED: Final = Table(
@@ -23,6 +24,7 @@ UNUSED: Final = Table(
     STORE,
     Column("person", LargeBinary, primary_key=True),
     Column("since_ms", NUMBER, nullable=False),
+    info={"owner": "books"},
 )
 """When the retention job first found that a person has a key but no records."""
 _LOCK: Final = int.from_bytes(b"tlpeople")

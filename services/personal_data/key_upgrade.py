@@ -41,7 +41,7 @@ from tallystick.services.personal_data.postgres_scrub import drop_statistics
 FORMAT: Final = 2
 _BATCH: Final = 5_000
 
-_FORMAT_1: Final = MetaData()
+_FORMAT_1: Final = MetaData(info={"owner": "personal_data"})
 _PLAIN_MARKS: Final = Table(
     "marks", _FORMAT_1, Column("mark", String, primary_key=True), Column("person", LargeBinary)
 )

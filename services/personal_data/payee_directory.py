@@ -89,6 +89,7 @@ PAYEES: Final = Table(
     Column("ended_by", String(160)),
     Column("ended_ms", NUMBER),
     Column("holder", LargeBinary),
+    info={"owner": "personal_data"},
 )
 """Directory entries.
 
@@ -108,6 +109,7 @@ PAYEE_MARKS: Final = Table(
     STORE,
     Column("token", LargeBinary, primary_key=True),
     Column("payee", LargeBinary, primary_key=True),
+    info={"owner": "personal_data"},
 )
 """The search tokens of each entry. See `Vault.search_tokens`."""
 Index("payee_marks_of", PAYEE_MARKS.c.payee)

@@ -39,7 +39,7 @@ from tallystick.services.sql.key_lists import InKeyList
 KEY_BYTES: Final = 32
 ID_BYTES: Final = 16
 
-KEYS: Final = MetaData()
+KEYS: Final = MetaData(info={"owner": "personal_data"})
 KEY_DATABASE_INFO: Final = Table(
     "key_database",
     KEYS,

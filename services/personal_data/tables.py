@@ -23,6 +23,7 @@ from sqlalchemy import (
     delete,
     insert,
     select,
+    update,
 )
 
 from tallystick.services.personal_data.person_keys import KEY_LIST
@@ -34,10 +35,20 @@ STORE: Final = MetaData()
 """Metadata of all store tables that Alembic manages."""
 NUMBER: Final = BigInteger().with_variant(Integer, "sqlite")
 
-KEYS_OF: Final = Table("people_keys_of", STORE, Column("name", LargeBinary, primary_key=True))
+KEYS_OF: Final = Table(
+    "people_keys_of",
+    STORE,
+    Column("name", LargeBinary, primary_key=True),
+    info={"owner": "personal_data"},
+)
 """One row: the store secret, which pairs the store with its key database (`identifier_cipher`)."""
 
-ERASED: Final = Table("people_erased", STORE, Column("person", LargeBinary, primary_key=True))
+ERASED: Final = Table(
+    "people_erased",
+    STORE,
+    Column("person", LargeBinary, primary_key=True),
+    info={"owner": "personal_data"},
+)
 """The ids whose records were deleted from this store. It is compared with the erasure log of the
 key database to detect that only one of the two was restored."""
 
@@ -47,6 +58,7 @@ LINKS: Final = Table(
     Column("person", LargeBinary, primary_key=True),
     Column("kind", String(32), primary_key=True),
     Column("record", LargeBinary, primary_key=True),
+    info={"owner": "personal_data"},
 )
 """Links between data subjects and records. `record` is the primary key of a row of this kind. See
 `record_kinds.RecordKind`.
@@ -70,6 +82,11 @@ def pair_with_key_database(connection: Connection, vault: Vault) -> None:
     secret = vault.initialize(stored_secret)
     if stored_secret is None:
         connection.execute(insert(KEYS_OF), {"name": secret})
+
+
+def rewrite_store_secret(connection: Connection) -> None:
+    """Force a sync of the store secret, which another process may have saved without one."""
+    connection.execute(update(KEYS_OF).values(name=KEYS_OF.c.name))
 
 
 def link_records(connection: Connection, kind: str, links: Iterable[Link]) -> None:

@@ -177,6 +177,11 @@ class Vault:
 
         self.keys.write(clear_secret)
 
+    def accept_new_store(self) -> None:
+        """Stop reporting that the main database has replaced another."""
+        statement = update(STORES).values(replaces_another=False)
+        self.keys.write(lambda connection: connection.execute(statement))
+
     def get_or_create_person(self, *marks: str) -> PersonId:
         """Return the id of the person with these identifiers, creating or merging people as needed.
 

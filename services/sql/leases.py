@@ -67,6 +67,7 @@ LEASES: Final = Table(
     Column("holder", String(32), nullable=False),
     Column("expires_ms", BigInteger, nullable=False),
     Column("impairment", Integer, nullable=False),
+    info={"owner": "sql"},
 )
 
 _INSERT: Final = text(
@@ -257,3 +258,9 @@ class Lease:
             is_unlimited = self._held_until_s == math.inf
             await asyncio.sleep(self._duration_s / (2 if is_unlimited else RENEWALS))
             await self.try_acquire()
+
+
+def delete_leases(connection: Connection) -> None:
+    """Delete a restored backup's leases, which a migration would take for running services."""
+    if inspect(connection).has_table(LEASES.name):
+        connection.execute(delete(LEASES))

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import Final
 
 import structlog
-from sqlalchemy import Connection, update
+from sqlalchemy import Connection
 
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
@@ -43,7 +43,6 @@ from tallystick.services.database.read_snapshot import Books
 from tallystick.services.personal_data import person_keys, tables
 from tallystick.services.personal_data.name_index import index_names
 from tallystick.services.personal_data.payee_records import PAYEE_RECORDS
-from tallystick.services.personal_data.person_keys import STORES
 from tallystick.services.personal_data.record_kinds import DataSubject, RecordKind
 from tallystick.services.personal_data.tombstones import add_tombstones
 from tallystick.services.personal_data.vault import PersonId, Vault
@@ -77,8 +76,7 @@ async def prepare_databases(books: Books) -> None:
         migrate(connection, books.keys)
         tables.pair_with_key_database(connection, books.keys)
         pseudonymize_plaintext_authors(connection, books.keys)
-        # Another process may have saved the store secret without a sync. This write forces one.
-        connection.execute(update(tables.KEYS_OF).values(name=tables.KEYS_OF.c.name))
+        tables.rewrite_store_secret(connection)
 
     await books.database.write_durably(initialize)
     await asyncio.to_thread(books.keys.drop_store_secret)
@@ -159,10 +157,7 @@ async def repair(
         await purge.rebuild_search_index(books, kinds)
     if not is_restore:
         await index_names(vault)
-    accept_new_store = update(STORES).values(replaces_another=False)
-    await asyncio.to_thread(
-        vault.keys.write, lambda connection: connection.execute(accept_new_store)
-    )
+    await asyncio.to_thread(vault.accept_new_store)
     was_consistent = not differences.alert_messages()
     if was_consistent:
         await database.write_durably(_update_alerts, {}, is_complete=True)

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from sqlalchemy import Connection, delete, inspect, select
+from sqlalchemy import Connection, inspect, select
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, genesis_hash
@@ -48,7 +48,7 @@ from tallystick.services.personal_data.tables import ERASED, LINKS
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import VALUES_PER_QUERY_MAX
 from tallystick.services.sql.connections import open_database
-from tallystick.services.sql.leases import LEASES
+from tallystick.services.sql.leases import delete_leases
 from tallystick.services.sql.row_spool import SpoolError
 
 
@@ -96,7 +96,7 @@ async def restore(
     books = Books(open_database(url), genesis, vault=vault)
     try:
         if not source.keys_only:
-            await books.database.write_durably(_delete_leases)
+            await books.database.write_durably(delete_leases)
         await key_reconciliation.prepare_databases(books)
         kept_screening = PreservedScreening()
         if not source.keys_only:
@@ -107,12 +107,6 @@ async def restore(
         return RestoreResult(repair_result, previous_store, had_erasure_log, kept_screening)
     finally:
         await books.database.close()
-
-
-def _delete_leases(connection: Connection) -> None:
-    """Delete the backup's leases, which a migration would take for running services."""
-    if inspect(connection).has_table(LEASES.name):
-        connection.execute(delete(LEASES))
 
 
 def _read_current_screening(store: BackupStore, manifest: Manifest) -> ScreeningState:

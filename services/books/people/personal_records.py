@@ -2,7 +2,7 @@
 rebuilds their search index when its secret is rotated.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Connection, Row, Table, delete, select, tuple_, update
@@ -17,8 +17,8 @@ from tallystick.services.database.store.encryption import (
     WEBHOOK_PURPOSE,
     approval_associated_data,
     decode_person_ids,
-    encode_person_ids,
     note_associated_data,
+    reassign_rows,
     reference_associated_data,
 )
 from tallystick.services.database.store.payment_references import PaymentKey, batch_payment_keys
@@ -31,7 +31,7 @@ from tallystick.services.database.tables.user_data import (
     REFERENCES,
     WEBHOOKS,
 )
-from tallystick.services.personal_data.identifiers import fold_text, ledger_account_identifier
+from tallystick.services.personal_data.identifiers import fold_text
 from tallystick.services.personal_data.record_kinds import (
     SAMPLE_SIZE,
     After,
@@ -63,10 +63,7 @@ def _export_references(
 
 def _erase_references(connection: Connection, subject: DataSubject) -> int:
     payment_keys = [(row.account, row.id) for row in iter_reference_rows(connection, subject)]
-    for batch in batch_payment_keys(payment_keys):
-        connection.execute(
-            delete(REFERENCES).where(payment_references.payment_keys_condition(batch))
-        )
+    payment_references.delete_references(connection, payment_keys)
     return len(payment_keys)
 
 
@@ -126,13 +123,7 @@ def _rebuild_reference_tokens(
 ) -> After | None:
     keys = REFERENCES.c.account, REFERENCES.c.id
     rows = _read_next_batch(connection, REFERENCES, keys, after)
-    for (account, id_), text in payment_references.decrypt_references(vault, rows).items():
-        token = vault.search_tokens(fold_text(text), REFERENCE_PURPOSE)[0]
-        connection.execute(
-            update(REFERENCES)
-            .where(REFERENCES.c.account == account, REFERENCES.c.id == id_)
-            .values(token=token)
-        )
+    payment_references.rebuild_search_tokens(connection, vault, rows)
     return (rows[-1].account, rows[-1].id) if rows else None
 
 
@@ -145,7 +136,7 @@ def _export_notes(connection: Connection, vault: Vault, subject: DataSubject) ->
 
 
 def _erase_notes(connection: Connection, subject: DataSubject) -> int:
-    return connection.execute(delete(NOTES).where(_subject_condition(NOTES, subject))).rowcount
+    return notes.delete_notes(connection, _subject_condition(NOTES, subject))
 
 
 def _export_approvals(
@@ -256,47 +247,20 @@ def _count_shared_webhooks(
 
 
 def _reassign_references(connection: Connection, vault: Vault, separation: Separation) -> None:
-    _reassign_rows(connection, vault, separation, REFERENCES, reference_associated_data)
+    reassign_rows(connection, vault, separation, REFERENCES, reference_associated_data)
 
 
 def _reassign_notes(connection: Connection, vault: Vault, separation: Separation) -> None:
-    _reassign_rows(connection, vault, separation, NOTES, note_associated_data)
+    reassign_rows(connection, vault, separation, NOTES, note_associated_data)
 
 
 def _reassign_approvals(connection: Connection, vault: Vault, separation: Separation) -> None:
     """Reassign approvals, except those that the gateway reassigns with their messages."""
     linked_digests = select(LINKS.c.record).where(LINKS.c.kind == approvals.KIND)
     has_no_message = APPROVALS.c.digest.not_in(linked_digests)
-    _reassign_rows(
+    reassign_rows(
         connection, vault, separation, APPROVALS, approval_associated_data, has_no_message
     )
-
-
-def _reassign_rows(
-    connection: Connection,
-    vault: Vault,
-    separation: Separation,
-    table: Table,
-    get_associated_data: Callable[[bytes, bytes], str],
-    *conditions: ColumnElement[bool],
-) -> None:
-    """Re-encrypt each account's rows with the key of the account's owner after a separation."""
-    for account in DataSubject((), tuple(separation.owners)).accounts:
-        owner = separation.owners[ledger_account_identifier(account)]
-        query = select(table).where(
-            table.c.account == account, table.c.people != owner, *conditions
-        )
-        for row in connection.execute(query).all():
-            associated_data = get_associated_data(account, row.id)
-            plaintext = vault.open(decode_person_ids(row.people), row.sealed, associated_data)
-            if plaintext is not None:
-                same_row = [column == row._mapping[column] for column in table.primary_key]
-                ciphertext = vault.encrypt([owner], plaintext, associated_data)
-                connection.execute(
-                    update(table)
-                    .where(*same_row)
-                    .values(people=encode_person_ids([owner]), sealed=ciphertext)
-                )
 
 
 def _reassign_webhooks(connection: Connection, vault: Vault, separation: Separation) -> None:

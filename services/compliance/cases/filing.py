@@ -37,7 +37,7 @@ from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.database.queries.customers import list_customer_accounts
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.database.store.access_log import lock_access_log_head
+from tallystick.services.database.store.access_log import lock_access_log_head, update_head
 from tallystick.services.database.store.customer_payments import (
     load_customer_payments,
     load_hub_customers,
@@ -180,8 +180,7 @@ def _store_fraud_score_alerts(
     raise_alerts(
         connection, (alert for alert in alerts if (alert.position or 0) > stored_position), vault
     )
-    statement = update(HEADS).where(HEADS.c.institution == OPERATOR)
-    connection.execute(statement.values(model_position=max(stored_position, last_position)))
+    update_head(connection, OPERATOR, model_position=max(stored_position, last_position))
 
 
 def _find_hub_customers(snapshot: ReadSnapshot) -> dict[int, bytes]:

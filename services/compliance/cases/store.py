@@ -19,8 +19,9 @@ from tallystick.services.database.store.access_log import (
     AccessAction,
     append_access_log_entry,
     lock_access_log_head,
+    update_head,
 )
-from tallystick.services.database.tables.cases import CASE_EVENTS, CASES, HEADS
+from tallystick.services.database.tables.cases import CASE_EVENTS, CASES
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 SERVICE_AUTHOR: Final = "service"
@@ -114,7 +115,7 @@ def create_case(
     """Create a case about an (account, person). The value of `opened_event` is its deadline."""
     account, person = subject
     key = CaseKey(bank, lock_access_log_head(connection, bank).cases + 1)
-    connection.execute(update(HEADS).where(HEADS.c.institution == bank).values(cases=key.number))
+    update_head(connection, bank, cases=key.number)
     connection.execute(
         insert(CASES).values(
             bank=bank,

@@ -62,6 +62,17 @@ def lock_access_log_head(connection: Connection, institution: int) -> Row[Any]:
     return connection.execute(query.with_for_update()).one()
 
 
+def update_head(connection: Connection, institution: int, **values: int | bytes) -> None:
+    """Set columns of an institution's row of `HEADS`, which the caller has locked."""
+    connection.execute(update(HEADS).filter_by(institution=institution).values(values))
+
+
+def rewind_model_position(connection: Connection, position: int) -> None:
+    """Have cases opened for the fraud alerts from `position` on, even if it has been passed."""
+    passed = update(HEADS).where(HEADS.c.model_position >= position)
+    connection.execute(passed.values(model_position=position - 1))
+
+
 def append_access_log_entry(connection: Connection, access: Access) -> int:
     """Append an entry to its institution's log, and return the entry's number."""
     subject = "".join(
@@ -84,8 +95,7 @@ def append_access_log_entry(connection: Connection, access: Access) -> int:
             "hash": new_hash,
         },
     )
-    statement = update(HEADS).where(HEADS.c.institution == entry.institution)
-    connection.execute(statement.values(entries=number, hash=new_hash))
+    update_head(connection, entry.institution, entries=number, hash=new_hash)
     return number
 
 

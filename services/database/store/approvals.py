@@ -270,6 +270,14 @@ def load_approvals_by_id(
     return decrypt_approvals(vault, sorted(rows, key=lambda row: row.number)) if rows else []
 
 
+def claim_expiries(connection: Connection, digests: Sequence[bytes]) -> set[bytes]:
+    """Mark these approvals' deadlines as checked, and return those that were not marked yet."""
+    is_unchecked = APPROVALS.c.digest.in_(digests), APPROVALS.c.expires_ms.is_not(None)
+    claim = update(APPROVALS).where(*is_unchecked).values(expires_ms=None)
+    announce(connection, Topic.RECORDS)
+    return set(connection.scalars(claim.returning(APPROVALS.c.digest)))
+
+
 def delete_approvals(connection: Connection, digests: Sequence[bytes]) -> None:
     """Delete approvals and their links to data subjects."""
     for part in batched(digests):

@@ -8,7 +8,17 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
-from sqlalchemy import Connection, bindparam, delete, func, select, tuple_, update
+from sqlalchemy import (
+    ColumnElement,
+    Connection,
+    bindparam,
+    delete,
+    func,
+    insert,
+    select,
+    tuple_,
+    update,
+)
 from sqlalchemy.dialects import postgresql, sqlite
 
 from tallystick.services.database.store.fraud_histories import erase_histories
@@ -161,6 +171,19 @@ def decrypt_customer_names(
 
 def _associated_data(payment_id: bytes) -> str:
     return f"customer payment {payment_id.hex()}"
+
+
+def mark_counted(connection: Connection, ids: Sequence[bytes], counts: ColumnElement[bool]) -> None:
+    """Keep those of these payments that satisfy `counts` in their debtors' totals."""
+    statement = update(CUSTOMER_PAYMENTS).where(counts).values(is_counted=True)
+    for batch in batched(ids):
+        connection.execute(statement.where(_COLUMNS.id.in_(batch)))
+
+
+def replace_limits(connection: Connection, rows: Sequence[dict[str, object]]) -> None:
+    connection.execute(delete(CUSTOMER_LIMITS))
+    if rows:
+        connection.execute(insert(CUSTOMER_LIMITS), rows)
 
 
 def _iter_subject_records(

@@ -4,11 +4,14 @@ Each row is encrypted with the keys of the people whose accounts it mentions, an
 own identity so that it cannot be moved.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
+
+from sqlalchemy import ColumnElement, Connection, Table, select, update
 
 from tallystick.services.personal_data.identifiers import ledger_account_identifier
 from tallystick.services.personal_data.person_keys import ID_BYTES
+from tallystick.services.personal_data.record_kinds import DataSubject, Separation
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 BANK_PERSON_MARK: Final = "house:books"
@@ -32,6 +35,33 @@ def decode_person_ids(column: bytes) -> list[PersonId]:
     if len(column) == ID_BYTES:  # the common case
         return [PersonId(column)]
     return [PersonId(column[start : start + ID_BYTES]) for start in range(0, len(column), ID_BYTES)]
+
+
+def reassign_rows(
+    connection: Connection,
+    vault: Vault,
+    separation: Separation,
+    table: Table,
+    get_associated_data: Callable[[bytes, bytes], str],
+    *conditions: ColumnElement[bool],
+) -> None:
+    """Re-encrypt each account's rows with the key of the account's owner after a separation."""
+    for account in DataSubject((), tuple(separation.owners)).accounts:
+        owner = separation.owners[ledger_account_identifier(account)]
+        query = select(table).where(
+            table.c.account == account, table.c.people != owner, *conditions
+        )
+        for row in connection.execute(query).all():
+            associated_data = get_associated_data(account, row.id)
+            plaintext = vault.open(decode_person_ids(row.people), row.sealed, associated_data)
+            if plaintext is not None:
+                same_row = [column == row._mapping[column] for column in table.primary_key]
+                ciphertext = vault.encrypt([owner], plaintext, associated_data)
+                connection.execute(
+                    update(table)
+                    .where(*same_row)
+                    .values(people=encode_person_ids([owner]), sealed=ciphertext)
+                )
 
 
 def reference_associated_data(account: bytes, id_: bytes) -> str:

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import msgspec
-from sqlalchemy import ColumnElement, Connection, Row, insert, select, update
+from sqlalchemy import ColumnElement, Connection, Row, delete, insert, select, update
 
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.reason_codes import RejectReason
@@ -88,6 +88,10 @@ def list_notes(
         .limit(NOTES_SHOWN_MAX)
     )
     return decrypt_notes(vault, rows)
+
+
+def delete_notes(connection: Connection, condition: ColumnElement[bool]) -> int:
+    return connection.execute(delete(NOTES).where(condition)).rowcount
 
 
 def decrypt_notes(vault: Vault, rows: Iterable[Row[Any]]) -> list[Note]:

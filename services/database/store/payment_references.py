@@ -21,6 +21,7 @@ from sqlalchemy import (
     literal_column,
     or_,
     select,
+    update,
 )
 
 from tallystick.network.wire.errors import bad_field_error
@@ -71,9 +72,21 @@ def store_references(
         raise bad_field_error(f"too many references: the limit is {BATCH_MAX} per request")
     texts = {payment: normalize_reference(text) for payment, text in references}
     if texts:
-        for batch in batch_payment_keys(texts):
-            connection.execute(delete(REFERENCES).where(payment_keys_condition(batch)))
+        delete_references(connection, texts)
         connection.execute(insert(REFERENCES), encrypt_reference_rows(vault, texts, now_ms))
+
+
+def delete_references(connection: Connection, payments: Iterable[PaymentKey]) -> None:
+    for batch in batch_payment_keys(payments):
+        connection.execute(delete(REFERENCES).where(payment_keys_condition(batch)))
+
+
+def rebuild_search_tokens(connection: Connection, vault: Vault, rows: Iterable[Row[Any]]) -> None:
+    """Store the tokens that these reference rows have under the current search secret."""
+    for (account, id_), text in decrypt_references(vault, rows).items():
+        token = vault.search_tokens(fold_text(text), REFERENCE_PURPOSE)[0]
+        statement = update(REFERENCES).filter_by(account=account, id=id_)
+        connection.execute(statement.values(token=token))
 
 
 def encrypt_reference_rows(

@@ -33,6 +33,7 @@ ALERTS: Final = Table(
     Column("case_number", Number),
     Column("customer", LargeBinary),
     sqlite_autoincrement=True,
+    info={"owner": "compliance"},
 )
 """One row per alert.
 

@@ -24,6 +24,7 @@ HEADS: Final = Table(
     Column("entries", Number, nullable=False),
     Column("hash", LargeBinary, nullable=False),
     Column("model_position", Number, nullable=False),
+    info={"owner": "database"},
 )
 """Each institution's last case number, and the length and last hash of its access log.
 
@@ -44,6 +45,7 @@ CASES: Final = Table(
     Column("deadline_ms", Number, nullable=False),
     Column("outcome", String(16)),
     Column("closed_ms", Number),
+    info={"owner": "compliance"},
 )
 """The current state of each case. Each bank numbers its own cases, from 1.
 
@@ -66,6 +68,7 @@ CASE_EVENTS: Final = Table(
     Column("value", Text, nullable=False),
     Column("alert", String(16), nullable=False),
     Column("sealed", LargeBinary),
+    info={"owner": "compliance"},
 )
 """The history of each case.
 
@@ -85,6 +88,7 @@ ACCESS_LOG: Final = Table(
     Column("subject", String(SUBJECT_MAX), nullable=False),
     Column("digest", LargeBinary, nullable=False),
     Column("hash", LargeBinary, nullable=False),
+    info={"owner": "database"},
 )
 """One hash chain per institution. `digest` commits to a case event or an export, or is empty."""
 Index("access_log_author", ACCESS_LOG.c.author)

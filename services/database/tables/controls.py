@@ -124,6 +124,7 @@ def define_incoming_tables(metadata: MetaData) -> IncomingTables:
         Column("window_s", Number, nullable=False),
         Column("observed", Number, nullable=False),
         Column("threshold", Number, nullable=False),
+        info={"owner": "database"},
     )
     Index("incoming_findings_bank", findings.c.bank, findings.c.position)
     Index("incoming_findings_account", findings.c.account, findings.c.position)
@@ -134,6 +135,7 @@ def define_incoming_tables(metadata: MetaData) -> IncomingTables:
         Column("hash", LargeBinary, nullable=False),
         Column("after", Number, nullable=False),
         Column("proven", Number, nullable=False),
+        info={"owner": "database"},
     )
     progress = Table(
         "incoming_progress",
@@ -142,6 +144,7 @@ def define_incoming_tables(metadata: MetaData) -> IncomingTables:
         Column("latest", Number, nullable=False),
         Column("proven", Number, nullable=False),
         Column("banks", Text, nullable=False),
+        info={"owner": "database"},
     )
     return IncomingTables(findings, gaps, progress)
 

@@ -25,6 +25,7 @@ CUSTOMER_PAYMENTS: Final = Table(
     Column("limit_action", String(8)),
     Column("limit_reason", Text),
     Column("is_counted", Boolean),
+    info={"owner": "database"},
 )
 """One row per payment, with the fields of `CustomerPayment`."""
 Index("customer_payments_person", CUSTOMER_PAYMENTS.c.person, CUSTOMER_PAYMENTS.c.time_ms)
@@ -39,5 +40,6 @@ CUSTOMER_LIMITS: Final = Table(
     Column("per_payment", Number),
     Column("per_day", Number),
     Column("action", String(8), nullable=False),
+    info={"owner": "database"},
 )
 """A copy of the gateway's limits, for display. `person` is empty for a default."""

@@ -44,6 +44,7 @@ NOTICES: Final = Table(
     Column("is_high", Boolean, nullable=False),
     Column("model", LargeBinary, nullable=False),
     Column("reasons", LargeBinary, nullable=False),
+    info={"owner": "fraud"},
 )
 """The model's result for each payment that scored high or was held.
 
@@ -62,6 +63,7 @@ VERDICTS: Final = Table(
     Column("is_fraud", Boolean, nullable=False),
     Column("author", String(160), nullable=False),
     Column("said_ms", Number, nullable=False),
+    info={"owner": "database"},
 )
 """Each institution's latest disposition per payment, which is used to train models.
 
@@ -79,6 +81,7 @@ VERDICT_HISTORY: Final = Table(
     Column("is_fraud", Boolean, nullable=False),
     Column("author", String(160), nullable=False),
     Column("said_ms", Number, nullable=False),
+    info={"owner": "database"},
 )
 """Superseded rows of `VERDICTS`, ordered by `number`. Training ignores them."""
 Index("fraud_verdict_history_author", VERDICT_HISTORY.c.author)
@@ -98,6 +101,7 @@ SCORED_RANGES: Final = Table(
     Column("payments", Number, nullable=False),
     Column("digest", LargeBinary, nullable=False),
     Column("by_customer", Boolean),
+    info={"owner": "fraud"},
 )
 """The model that scored each range of payments, from position `after` (exclusive) to `until`.
 
@@ -110,6 +114,7 @@ SCORE_CHECKSUMS: Final = Table(
     STORE_METADATA,
     Column("after", Number, primary_key=True, autoincrement=False),
     Column("checksums", LargeBinary, nullable=False),
+    info={"owner": "fraud"},
 )
 """A `ScoreChecksum` for each payment after a position, to find those that differ in a range."""
 
@@ -122,6 +127,7 @@ LATE_MESSAGES: Final = Table(
     Column("time_ms", Number, nullable=False),
     Column("is_monitored", Boolean),
     Column("repaired_history", Number),
+    info={"owner": "fraud"},
 )
 """The incoming payments that were scored at `time_ms`, before the gateway had their messages.
 
@@ -143,6 +149,7 @@ HISTORY_HEADS: Final = Table(
     Column("started_ms", Number, nullable=False),
     Column("gap_ends", LargeBinary, nullable=False),
     Column("erasures", Number, nullable=False),
+    info={"owner": "fraud"},
 )
 """How far each payment history has got. A service has one history, or two during a rebuild."""
 
@@ -153,6 +160,7 @@ HISTORIES: Final = Table(
     Column("key", LargeBinary, primary_key=True),
     Column("last_ms", Number, nullable=False),
     Column("activity", LargeBinary),
+    info={"owner": "fraud"},
 )
 """One row per party and asset. `key` is a ledger account or a person's id, and the asset's code.
 
@@ -169,6 +177,7 @@ ONLINE_MODELS: Final = Table(
     Column("bank", Number, primary_key=True, autoincrement=False),
     Column("trees", LargeBinary),
     Column("samples", LargeBinary, nullable=False),
+    info={"owner": "fraud"},
 )
 """Each payer bank's online model: its last checkpoint, if any, and the samples learned since."""
 
@@ -208,6 +217,7 @@ HEALTH: Final = Table(
     Column("number", SmallInteger, primary_key=True, autoincrement=False),
     Column("told_ms", Number, nullable=False),
     Column("health", LargeBinary, nullable=False),
+    info={"owner": "fraud"},
 )
 """The latest health report: one row with number 1, or none if the service has never run.
 
@@ -221,6 +231,7 @@ FILES: Final = Table(
     STORE_METADATA,
     Column("name", String(160), primary_key=True),
     Column("content", LargeBinary, nullable=False),
+    info={"owner": "fraud"},
 )
 """Models, monitoring rules, their decision logs and the settings log."""
 SNAPSHOT_FILE: Final = "snapshot"
@@ -233,6 +244,7 @@ IN_FLIGHT: Final = Table(
     Column("digest", LargeBinary, nullable=False),
     Column("time_ms", Number, nullable=False),
     Column("payment", LargeBinary, nullable=False),
+    info={"owner": "fraud"},
 )
 """The encoded payments that were assessed, and are not yet within `SCORED_RANGES`."""
 

@@ -26,6 +26,7 @@ BASE_STATES: Final = Table(
     Column("parent_link", LargeBinary, nullable=False),
     Column("accepted_ms", Number),
     Column("data", LargeBinary, nullable=False),
+    info={"owner": "books"},
 )
 """The verified base states. The block store has the blocks from `stored_from` to `height`, and
 `parent_link` is the hash of the block before them.
@@ -37,6 +38,7 @@ GAP_IDS: Final = Table(
     Column("account", LargeBinary, primary_key=True),
     Column("id", LargeBinary, primary_key=True),
     Column("position", Number, primary_key=True, autoincrement=False),
+    info={"owner": "books"},
 )
 """The ids that were used in the stored blocks of a gap, which cannot be indexed because the state
 before them is unknown. `OPENING_ID` marks new accounts, and `REQUESTS_ACCOUNT` paid requests.

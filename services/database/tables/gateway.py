@@ -73,6 +73,7 @@ MESSAGES: Final = Table(
     Column("is_resolved_as_paid", Boolean),
     Column("refused_by", String),
     Column("refusal_code", String),
+    info={"owner": "iso"},
 )
 """Received messages, in order of arrival.
 
@@ -118,6 +119,7 @@ ANSWERS: Final = Table(
     Column("sealed", LargeBinary, nullable=False),
     Column("made_ms", NUMBER, nullable=False),
     Column("staged", SmallInteger, nullable=False),
+    info={"owner": "iso"},
 )
 """Responses to messages.
 
@@ -137,6 +139,7 @@ LEGACY_ORDERS: Final = Table(
     Column("key", LargeBinary, primary_key=True),
     Column("file_key", LargeBinary),
     Column("position", Integer),
+    info={"owner": "iso"},
 )
 """Customer orders that an earlier release stored (`legacy_orders`). Rows outlive an erasure.
 
@@ -153,6 +156,7 @@ ALLOWANCES: Final = Table(
     Column("payments", Integer, nullable=False),
     Column("counted_ms", BigInteger, nullable=False),
     Column("in_flight", Text),
+    info={"owner": "iso"},
 )
 """How many more payments the instances may sign before one counts the held and queued again.
 
@@ -168,6 +172,7 @@ GATEWAY: Final = Table(
     Column("account", LargeBinary, nullable=False),
     Column("holder", LargeBinary, nullable=False),
     Column("renewed_ms", NUMBER, nullable=False),
+    info={"owner": "iso"},
 )
 """One row: the bank and account that this store belongs to (`store_ownership`). `holder` and
 `renewed_ms` are unused; stores of earlier releases require a value in them.
@@ -178,6 +183,7 @@ FORMER_ACCOUNTS: Final = Table(
     STORE,
     Column("account", LargeBinary, primary_key=True),
     Column("marker", LargeBinary),
+    info={"owner": "iso"},
 )
 """The accounts from which the gateway has paid before, each with the id of the marker that records
 it on the ledger (`payment.former_accounts`).
@@ -194,6 +200,7 @@ OUTBOX: Final = Table(
     Column("added_ms", NUMBER, nullable=False),
     Column("due_ms", NUMBER, nullable=False),
     Column("staged_in", String(32)),
+    info={"owner": "iso"},
 )
 """The messages that the payment hub has not acknowledged. See `outbox_store.OutboxEntry`.
 
@@ -208,5 +215,6 @@ NOTIFIED: Final = Table(
     Column("number", Integer, primary_key=True, autoincrement=False),
     Column("first_position", NUMBER, nullable=False),
     Column("position", NUMBER, nullable=False),
+    info={"owner": "iso"},
 )
 """One row: the range of ledger positions whose notifications have been added to the outbox."""

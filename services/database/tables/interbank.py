@@ -23,6 +23,7 @@ PASSED: Final = Table(
     *token_columns(),
     Column("screened_ms", NUMBER),
     Column("delivered_ms", NUMBER),
+    info={"owner": "iso"},
 )
 """Messages that were sent to or received from other gateways.
 
@@ -54,6 +55,7 @@ OFFERS: Final = Table(
     Column("status", String(4)),
     Column("ended_ms", NUMBER),
     Column("indexed_height", NUMBER, nullable=False),
+    info={"owner": "iso"},
 )
 """The instant payments that other banks have offered, by the key of their message in `PASSED`.
 
@@ -76,6 +78,7 @@ CHECKED_POSITION: Final = Table(
     Column("position", NUMBER, primary_key=True, autoincrement=False),
     Column("exempt_banks", Text),
     Column("grace_ms", NUMBER),
+    info={"owner": "iso"},
 )
 """One row: the ledger position up to which lost messages were searched for (`lost_messages`), and
 the numbers of the `banks_without_messages`, separated by spaces. The fraud service reads these, and
@@ -89,6 +92,7 @@ HUB_CARDS: Final = Table(
     Column("made_ms", NUMBER, nullable=False),
     Column("card", LargeBinary, nullable=False),
     Column("url", String(200), nullable=False),
+    info={"owner": "iso"},
 )
 """The newest gateway descriptor of each other bank. `url` is the address that an operator has
 approved, or empty.
@@ -100,5 +104,6 @@ DIRECTORY: Final = Table(
     Column("id", SmallInteger, primary_key=True, autoincrement=False),
     Column("owners", LargeBinary, nullable=False),
     Column("content", LargeBinary, nullable=False),
+    info={"owner": "iso"},
 )
 """At most one row: the participant directory in force. See `iso.directory.store`."""

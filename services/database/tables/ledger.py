@@ -170,7 +170,7 @@ def define_generation_tables(generation: int) -> Tables:
     All callers share the definitions, because SQLAlchemy caches statements by table object. Do
     not change them.
     """
-    metadata = MetaData()
+    metadata = MetaData(info={"owner": "books"})
 
     blocks = Table(
         f"blocks_{generation}",

@@ -12,6 +12,7 @@ BACKUP_STATUS: Final = Table(
     STORE_METADATA,
     Column("outcome", String(16), primary_key=True),
     Column("time_ms", Number, nullable=False),
+    info={"owner": "database"},
 )
 """The time of the last successful backup, and of any failure since."""
 
@@ -23,6 +24,7 @@ PAYMENT_TRACES: Final = Table(
     Column("traceparent", String(55), nullable=False),
     Column("added_ms", Number, nullable=False),
     Index("payment_traces_added", "added_ms"),
+    info={"owner": "database"},
 )
 """`sender` is the bank that sent the message. An intermediary pays on under the same id, and must
 not pass that bank's trace to a third.

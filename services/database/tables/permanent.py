@@ -20,6 +20,7 @@ RECORDS: Final = Table(
     Column("last", Number, primary_key=True, autoincrement=False),
     Column("first", Number, nullable=False),
     Column("data", LargeBinary, nullable=False),
+    info={"owner": "books"},
 )
 """Compressed ranges of certified blocks, keyed by their last height."""
 
@@ -28,6 +29,7 @@ MERGE_PROGRESS: Final = Table(
     PERMANENT_METADATA,
     Column("height", Number, primary_key=True, autoincrement=False),
     Column("peaks", LargeBinary),
+    info={"owner": "books"},
 )
 """At most one row: the block up to which empty ranges are merged, and the peaks of the history tree
 after that block, if they are known.
@@ -38,6 +40,7 @@ EPOCHS: Final = Table(
     PERMANENT_METADATA,
     Column("epoch", Number, primary_key=True, autoincrement=False),
     Column("step", LargeBinary, nullable=False),
+    info={"owner": "books"},
 )
 """The `EpochStep` that started each epoch, from epoch 1 on."""
 
@@ -47,6 +50,7 @@ FEED_EVIDENCE: Final = Table(
     Column("epoch", Number, primary_key=True, autoincrement=False),
     Column("signer", Integer, primary_key=True, autoincrement=False),
     Column("summaries", Text, nullable=False),
+    info={"owner": "books"},
 )
 """For each validator that signed a false feed, a JSON list of its `SignedFeedSummary` and of those
 that contradict it.
@@ -61,6 +65,7 @@ GENERATIONS: Final = Table(
     Column("genesis", LargeBinary, nullable=False),
     Column("height", Number, nullable=False),
     Column("link", LargeBinary, nullable=False),
+    info={"owner": "books"},
 )
 """One row per table generation.
 
@@ -78,6 +83,7 @@ ALARMS: Final = Table(
     Column("height", Number, nullable=False),
     Column("about", String(128), nullable=False),
     Column("sentence", String(1024), nullable=False),
+    info={"owner": "books"},
 )
 """Alerts for the operator, such as a balance mismatch or two certified blocks at one height."""
 
@@ -91,6 +97,7 @@ NODE_STATES: Final = Table(
     Column("block_time_ms", Number),
     Column("answered_ms", Number),
     Column("sentence", String(512), nullable=False),
+    info={"owner": "database"},
 )
 """The status that each node last reported to the follower."""
 
@@ -103,6 +110,7 @@ FOLLOWER_PROGRESS: Final = Table(
     Column("answered_ms", Number, nullable=False),
     Column("payments", Number, nullable=False),
     Column("agreed_height", Number),
+    info={"owner": "books"},
 )
 """Has a single row, with number 1."""
 
@@ -113,6 +121,7 @@ ACCOUNT_PROOFS: Final = Table(
     Column("height", Number, primary_key=True, autoincrement=False),
     Column("time_ms", Number, nullable=False),
     Column("data", LargeBinary),
+    info={"owner": "books"},
 )
 """Compressed account proofs (`ProvenRecord`). A row at height 0 has no proof and marks the
 opt-in.
@@ -126,6 +135,7 @@ PROOF_JOBS: Final = Table(
     Column("last", Number, primary_key=True, autoincrement=False),
     Column("reached", Number, nullable=False),
     Column("why", String(512)),
+    info={"owner": "books"},
 )
 """One job per account and block range (`first` to `last`).
 
@@ -138,5 +148,6 @@ SHARD_BANKS: Final = Table(
     PERMANENT_METADATA,
     Column("generation", Integer, primary_key=True, autoincrement=False),
     Column("bank", Number, primary_key=True, autoincrement=False),
+    info={"owner": "database"},
 )
 """The banks of each table generation. A generation without rows has every bank."""

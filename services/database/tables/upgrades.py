@@ -12,12 +12,16 @@ CONFIRMATIONS: Final = Table(
     STORE_METADATA,
     Column("release", String(16), primary_key=True),
     Column("confirmed_ms", Number),
+    info={"owner": "database"},
 )
 """The releases that changed what this database's payment hub receives. A migration adds the row,
 and `confirmed_ms` is NULL until the operator has confirmed that the hub is certified.
 """
 
 REQUIRED_REVISIONS: Final = Table(
-    "required_revisions", STORE_METADATA, Column("version_num", Text, primary_key=True)
+    "required_revisions",
+    STORE_METADATA,
+    Column("version_num", Text, primary_key=True),
+    info={"owner": "database"},
 )
 """Releases 0.4.0 to 0.6.0 refuse to start if this names a revision that they do not have."""

@@ -27,6 +27,7 @@ REFERENCES: Final = Table(
     Column("sealed", LargeBinary, nullable=False),
     Column("token", LargeBinary, nullable=False),
     Column("noted_ms", Number, nullable=False),
+    info={"owner": "database"},
 )
 """Encrypted payment references. `people` lists whose keys encrypt the text, and `token` is for
 search.
@@ -44,6 +45,7 @@ NOTES: Final = Table(
     Column("sealed", LargeBinary, nullable=False),
     Column("written_ms", Number, nullable=False),
     Column("written_by", String(160)),
+    info={"owner": "database"},
 )
 """Encrypted notes on an account or payment, with their authors.
 
@@ -68,6 +70,7 @@ WEBHOOKS: Final = Table(
     Column("held_ms", Number, nullable=False),
     Column("events", String(128), nullable=False, server_default="payment"),
     Column("approval_event", Number, nullable=False, server_default="0"),
+    info={"owner": "books"},
 )
 """Webhook subscriptions.
 
@@ -87,6 +90,7 @@ DELIVERIES: Final = Table(
     Column("attempts", SmallInteger, nullable=False),
     Column("next_ms", Number),
     Column("why", String(256), nullable=False),
+    info={"owner": "books"},
 )
 """Undelivered webhook events. `next_ms` is NULL if retries have stopped until the owner resends."""
 Index("deliveries_next", DELIVERIES.c.next_ms)
@@ -104,6 +108,7 @@ APPROVALS: Final = Table(
     Column("sealed", LargeBinary, nullable=False),
     Column("batch", LargeBinary),
     Column("expires_ms", Number),
+    info={"owner": "database"},
 )
 """Transactions that were prepared for approval, with their encrypted signatures and history.
 
@@ -126,5 +131,6 @@ APPROVAL_EVENTS: Final = Table(
     Column("type", String(16), nullable=False),
     Column("missing", SmallInteger, nullable=False),
     Column("time_ms", Number, nullable=False),
+    info={"owner": "database"},
 )
 """What happened to approvals, in commit order. See `approval_events`."""

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from sqlalchemy import ColumnElement, Connection, delete, func, insert, or_, select, update
+from sqlalchemy import ColumnElement, Connection, func, or_, select
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.database.cursor import first_block_position
@@ -13,12 +13,12 @@ from tallystick.services.database.queries.index_ranges import (
 )
 from tallystick.services.database.queries.periods import find_height_at
 from tallystick.services.database.read_snapshot import ReadSnapshot
-from tallystick.services.database.tables.customers import CUSTOMER_LIMITS, CUSTOMER_PAYMENTS
+from tallystick.services.database.store.customer_payments import mark_counted, replace_limits
+from tallystick.services.database.tables.customers import CUSTOMER_PAYMENTS
 from tallystick.services.database.tables.gateway import ANSWERS, GATEWAY, MESSAGES
 from tallystick.services.iso.messages.customer_limits import LimitTable
 from tallystick.services.iso.messages.payment_status import REJECTED
 from tallystick.services.personal_data.vault import Vault
-from tallystick.services.sql.batches import batched
 
 _HALF: Final = 2**32
 _REJECTION: Final = select(ANSWERS.c.id).where(
@@ -32,9 +32,7 @@ _MESSAGE: Final = select(MESSAGES.c.key).where(
 
 def preserve_usage(connection: Connection, ids: Sequence[bytes]) -> None:
     """Keep these payments in their debtors' totals. Call it before their messages are erased."""
-    statement = update(CUSTOMER_PAYMENTS).where(_MESSAGE.exists()).values(is_counted=True)
-    for batch in batched(ids):
-        connection.execute(statement.where(CUSTOMER_PAYMENTS.c.id.in_(batch)))
+    mark_counted(connection, ids, _MESSAGE.exists())
 
 
 def store_limits(connection: Connection, vault: Vault, table: LimitTable) -> None:
@@ -46,9 +44,7 @@ def store_limits(connection: Connection, vault: Vault, table: LimitTable) -> Non
         for (asset, mark), limit in table.limits.items()
     }
     connection.execute(select(GATEWAY.c.number).with_for_update())  # one writer at a time
-    connection.execute(delete(CUSTOMER_LIMITS))
-    if rows:
-        connection.execute(insert(CUSTOMER_LIMITS), list(rows.values()))
+    replace_limits(connection, list(rows.values()))
 
 
 def sum_hub_payments(

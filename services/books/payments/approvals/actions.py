@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, Protocol
 
 from aiohttp import web
 from msgspec import structs
-from sqlalchemy import Connection, func, select, update
+from sqlalchemy import Connection, func, select
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.card_numbers import refuse_card_numbers
@@ -47,11 +47,10 @@ from tallystick.services.database.store.approvals import (
     record_last_steps,
     visibility_condition,
 )
-from tallystick.services.database.tables.gateway import MESSAGES
+from tallystick.services.database.store.gateway_wakeups import wake_gateway
 from tallystick.services.database.tables.user_data import APPROVALS
 from tallystick.services.database.visibility import Viewer, get_user_name
 from tallystick.services.personal_data.authors import pseudonymize_subject
-from tallystick.services.sql.batches import batched
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.approval_terms import Approvable, read_paid_request
 from tallystick.wallet.core.payee_credential import PayeeCredential
@@ -376,7 +375,7 @@ class ApprovalActions:
         updated = await self.books.database.write_durably(append_steps)
         if ids := [approval.transaction.id for approval in updated if approval.message]:
             with suppress(OperationalError):  # the gateway also checks once a minute
-                await self.books.database.write(_wake_gateway, ids, self.now_ms)
+                await self.books.database.write(wake_gateway, ids, self.now_ms)
         return await self.books.run_query(build_views, updated, self.now_ms)
 
 
@@ -400,13 +399,6 @@ def carry_history(closed: StoredApproval) -> tuple[Step, ...]:
 
 def _get_terms(approval: StoredApproval) -> tuple[object, ...]:
     return approval.keys, approval.threshold, approval.batch
-
-
-def _wake_gateway(connection: Connection, ids: Sequence[bytes], now_ms: int) -> None:
-    messages = MESSAGES.c
-    for part in batched(ids):
-        is_waiting = messages.key.in_(part), messages.due_ms > now_ms
-        connection.execute(update(MESSAGES).where(*is_waiting).values(due_ms=now_ms))
 
 
 def _verify_signature(approval: StoredApproval, key: bytes, signature: bytes) -> bytes:

@@ -7,17 +7,16 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from sqlalchemy import Connection, select, update
+from sqlalchemy import Connection, select
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.services.database.queries.approvals import build_views
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.store.approval_events import EventType, NewEvent, append_events
-from tallystick.services.database.store.approvals import load_approvals
+from tallystick.services.database.store.approvals import claim_expiries, load_approvals
 from tallystick.services.database.tables.user_data import APPROVALS
 from tallystick.services.personal_data.vault import Vault
-from tallystick.services.sql.changes import Topic, announce
 
 POLL_INTERVAL_S: Final = 5.0
 CHECKED_MAX: Final = 500
@@ -37,10 +36,7 @@ async def record_expiries(books: Books) -> None:
     digests, events, block_ms = await books.run_query(_find_expired, books.keys)
 
     def store(connection: Connection) -> None:
-        is_unchecked = APPROVALS.c.digest.in_(digests), APPROVALS.c.expires_ms.is_not(None)
-        claim = update(APPROVALS).where(*is_unchecked).values(expires_ms=None)
-        claimed = set(connection.scalars(claim.returning(APPROVALS.c.digest)))
-        announce(connection, Topic.RECORDS)
+        claimed = claim_expiries(connection, digests)
         append_events(connection, [event for event in events if event.digest in claimed], block_ms)
 
     if digests:
