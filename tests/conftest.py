@@ -145,6 +145,23 @@ def wait_after_writes() -> Iterator[None]:
         yield
 
 
+@pytest.fixture(scope="session", autouse=True)
+def stray_writes() -> Iterator[set[str]]:
+    from tests.table_owners import watch_writes
+
+    with watch_writes() as messages:
+        yield messages
+
+
+@pytest.fixture(autouse=True)
+def enforce_table_owners(stray_writes: set[str]) -> Iterator[None]:
+    """Fail the test during which a table was written from outside its owning package."""
+    from tests.table_owners import fail_on_stray_writes
+
+    yield
+    fail_on_stray_writes(stray_writes)
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
     """Apply a test's markers about waiting, also to the shared fixtures that it starts."""

@@ -3,7 +3,8 @@ after the backup is erased again.
 
 1. Verify the backup, and check that no service is running.
 2. Merge the backup's keys into the key database, and log every known erasure there.
-3. Replace the books database (the store), keeping newer lists and hits (`screening_state`).
+3. Replace the books database (the store), keeping newer lists and hits
+   (`compliance.restores.screening_state`).
 4. Repair: carry out the logged erasures in the restored store, and rebuild stale search tokens.
 
 Each step can be repeated. After a crash before the end of step 4, the books service refuses to
@@ -30,14 +31,14 @@ from tallystick.services.books.backup.manifest import (
     read_manifest,
     verify_checksum,
 )
-from tallystick.services.books.backup.screening_state import (
+from tallystick.services.books.backup.sqlite_store import inherit_owner
+from tallystick.services.books.backup.stores import BackupStore, open_backup_store
+from tallystick.services.compliance.restores.screening_state import (
     PreservedScreening,
     ScreeningState,
     merge_screening_state,
     read_lists_and_hits,
 )
-from tallystick.services.books.backup.sqlite_store import inherit_owner
-from tallystick.services.books.backup.stores import BackupStore, open_backup_store
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.tables.user_data import NOTES, REFERENCES, WEBHOOKS
 from tallystick.services.personal_data.key_database import KeyDatabase, SqliteKeyDatabase

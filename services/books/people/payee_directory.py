@@ -22,7 +22,7 @@ from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.compliance.cases.freezes import extend_freezes
-from tallystick.services.compliance.screening.hits import RESCREEN_MESSAGES
+from tallystick.services.compliance.screening.requests import rescreen_messages
 from tallystick.services.database.queries.bank_accounts import get_settlement_accounts
 from tallystick.services.database.queries.name_lookup import load_parties_by_account
 from tallystick.services.database.queries.payee_names import attach_payee_names
@@ -50,7 +50,6 @@ from tallystick.services.personal_data.payee_entry import (
 from tallystick.services.personal_data.payee_subjects import list_subject_identifiers
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.batches import batched, prefer_index_lookups
-from tallystick.services.sql.changes import Topic, change_rows
 from tallystick.services.sql.connections import SqliteDatabase
 
 MATCHES_MAX: Final = 5
@@ -285,7 +284,7 @@ def _record_customer_import(
     subject = f"customer import: {result.added} added, {result.replaced} replaced"
     append_access_log_entry(connection, Access(bank, now_ms, user, AccessAction.CHANGE, subject))
     # A freeze may now cover the creditor of a message that was found clear.
-    change_rows(connection, Topic.SCREENED, RESCREEN_MESSAGES.filter_by(bank=bank))
+    rescreen_messages(connection, bank)
 
 
 async def remove_payee(

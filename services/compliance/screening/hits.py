@@ -334,6 +334,11 @@ def reassign_hit(connection: Connection, vault: Vault, hit: Hit, person: PersonI
     announce(connection, Topic.RECORDS)
 
 
+def discard_first_approvals(connection: Connection, bank: int) -> None:
+    approved_hits = update(HITS).where(has_bank(bank), HITS.c.first_approver.is_not(None))
+    connection.execute(approved_hits.values(first_approver=None))
+
+
 def link_account(connection: Connection, vault: Vault, hit: Hit, account: bytes) -> None:
     """Record the ledger account of a party that was first seen without one."""
     linked_hit = hit._replace(party=msgspec.structs.replace(hit.party, account=account))

@@ -53,6 +53,9 @@ _GATEWAY_ACCOUNTS: Final = union(select(GATEWAY.c.account), select(FORMER_ACCOUN
 _INSERT: Final = insert(REQUESTS)
 _DELETE: Final = delete(REQUESTS).where(REQUESTS.c.key.in_(bindparam("keys", expanding=True)))
 _UPDATE: Final = update(REQUESTS).where(REQUESTS.c.key.in_(bindparam("keys", expanding=True)))
+_UPDATE_MESSAGES: Final = _UPDATE.where(
+    REQUESTS.c.commitment.in_(bindparam("commitments", expanding=True))
+)
 _UNSCREENED: Final = (
     select(REQUESTS)
     .filter_by(is_screened=False, commitment=None)
@@ -241,6 +244,42 @@ def discard_clear_results(connection: Connection, bank: int, account: bytes) -> 
     statement = statement.where(is_from_account | (REQUESTS.c.account == account))
     change_rows(connection, Topic.SCREENED, statement)
     announce(connection, Topic.REQUESTS)
+
+
+def rescreen_messages(connection: Connection, bank: int) -> None:
+    """Have all of a bank's undelivered messages screened again, unless they match."""
+    change_rows(connection, Topic.SCREENED, RESCREEN_MESSAGES.filter_by(bank=bank))
+
+
+def discard_outdated_results(connection: Connection, bank: int, lists: bytes) -> None:
+    """Have a bank's undelivered messages screened again, unless they were against these lists."""
+    is_outdated = REQUESTS.c.is_clear.is_not(None), REQUESTS.c.lists != lists
+    has_bank = REQUESTS.c.bank.in_(encode_banks(bank))
+    statement = update(REQUESTS).where(has_bank, REQUESTS.c.is_screened.is_not(False), *is_outdated)
+    change_rows(connection, Topic.SCREENED, statement.values(is_screened=False))
+
+
+def store_message_results(
+    connection: Connection, requests: Sequence[ScreeningRequest], lists: bytes, is_clear: bool
+) -> None:
+    """Store the result of inbound messages, unless the gateway has replaced them meanwhile."""
+    values = {
+        "keys": [request.key for request in requests],
+        "commitments": [request.commitment for request in requests],
+    }
+    result = {"is_screened": True, "lists": lists, "is_clear": is_clear}
+    change_rows(connection, Topic.SCREENED, _UPDATE_MESSAGES, values | result)
+
+
+def keep_requests(connection: Connection, keys: Iterable[bytes], **values: int) -> int:
+    """Keep undelivered messages' requests from expiring, so that a hit can withhold them. Also set
+    the columns in `values`, and return the number of requests that exist.
+    """
+    columns = values | {"until_ms": FOREVER_MS}
+    return sum(
+        change_rows(connection, Topic.SCREENED, _UPDATE, columns | {"keys": batch})
+        for batch in batched(keys)
+    )
 
 
 def withhold_message(connection: Connection, key: bytes, position: int | None) -> None:

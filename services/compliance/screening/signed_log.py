@@ -216,6 +216,12 @@ def withdraw_proposal(connection: Connection, bank: int, subject: str) -> list[b
     return entries[0].signatures if entries else []
 
 
+def delete_log(connection: Connection, bank: int) -> None:
+    """Delete a bank's log and proposals, so that a new log can replace a lost one."""
+    for table in (LOG, PROPOSALS):
+        connection.execute(delete(table).filter_by(bank=bank))
+
+
 def _describe_proposals(
     connection: Connection, bank: int, condition: ColumnElement[bool]
 ) -> list[Proposal]:

@@ -3,17 +3,17 @@
 The caller holds the bank's lock (`lock_access_log_head`).
 """
 
-from sqlalchemy import Connection, case, select
+from sqlalchemy import Connection, case, select, update
 
 from tallystick.services.compliance.screening import signed_log
 from tallystick.services.compliance.screening.hits import (
-    RESCREEN_MESSAGES,
     BlockedPayment,
     HitState,
     set_hit_state,
 )
 from tallystick.services.compliance.screening.outdated_results import outdate_results
 from tallystick.services.compliance.screening.policy import Release
+from tallystick.services.compliance.screening.requests import rescreen_messages
 from tallystick.services.compliance.stops import store
 from tallystick.services.compliance.stops.facts import Stop
 from tallystick.services.compliance.stops.signatures import (
@@ -63,7 +63,17 @@ def confirm_hit(
     """
     _decide_hit(connection, bank, hit, "confirmed", now_ms, "due" if freeze else "declined")
     # The hit may have been cleared before.
-    change_rows(connection, Topic.SCREENED, RESCREEN_MESSAGES.filter_by(bank=bank))
+    rescreen_messages(connection, bank)
+
+
+def reopen_hit(connection: Connection, bank: int, hit_id: bytes) -> None:
+    """Undo a hit's clearance. A freeze that was about to be lifted stays."""
+    freeze_state = case((HITS.c.freeze_state == "lift", "done"), else_=HITS.c.freeze_state)
+    reopening = update(HITS).values(
+        state="open", decided_ms=None, is_dormant=None, freeze_state=freeze_state
+    )
+    change_rows(connection, Topic.RECORDS, reopening.filter_by(id=hit_id))
+    reconsider_payments(connection, bank, hit_id, is_changed=True)
 
 
 def reconsider_payments(connection: Connection, bank: int, hit_id: bytes, is_changed: bool) -> None:

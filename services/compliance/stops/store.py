@@ -24,6 +24,7 @@ from sqlalchemy import (
 from tallystick.network.proofs.uetr_ids import list_attempt_ids
 from tallystick.services.compliance.screening.hits import BlockedPayment
 from tallystick.services.compliance.stops.decisions import FINISHED_PHASES, Phase
+from tallystick.services.database.store.gateway_wakeups import wake_gateway
 from tallystick.services.database.tables.gateway import MESSAGES, State
 from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
 from tallystick.services.sql.batches import batched, find_present
@@ -162,24 +163,10 @@ def wake_payments(connection: Connection, digests: Iterable[bytes]) -> None:
 
 
 def wake_messages(connection: Connection, hit_id: bytes, now_ms: int) -> None:
-    """Make the gateway's open messages of a hit's payments due, in the decision's transaction.
-
-    It also locks those that are due anyway, so that the gateway cannot suspend one unaware.
-    """
+    """Make the gateway's open messages of a hit's payments due, in the decision's transaction."""
     payment_ids = connection.scalars(select(BLOCKED.c.payment).filter_by(hit=hit_id)).all()
     keys = {key for payment_id in payment_ids for key in list_attempt_ids(payment_id)}
-    query = select(MESSAGES.c.number).where(IS_OPEN_MESSAGE)
-    numbers = [
-        number
-        for batch in batched(keys)
-        for number in connection.scalars(query.where(MESSAGES.c.key.in_(batch)))
-    ]
-    for group in batched(sorted(numbers)):  # the gateway locks rows in the same order
-        lock = query.where(MESSAGES.c.number.in_(group)).order_by(MESSAGES.c.number)
-        locked = connection.scalars(lock.with_for_update()).all()
-        connection.execute(
-            update(MESSAGES).where(MESSAGES.c.number.in_(locked)).values(due_ms=now_ms)
-        )
+    wake_gateway(connection, keys, now_ms)
 
 
 def forget_hits(connection: Connection, is_erased: ColumnElement[bool]) -> None:

@@ -26,6 +26,7 @@ LISTS: Final = Table(
     Column("checked_ms", Number, nullable=False),
     Column("ended_ms", Number),
     Column("content", LargeBinary),
+    info={"owner": "compliance"},
 )
 """Every version of each bank's lists.
 
@@ -51,6 +52,7 @@ HITS: Final = Table(
     Column("stops_debtor", Boolean),
     Column("is_dormant", Boolean),
     Column("closing_due_ms", Number),
+    info={"owner": "compliance"},
 )
 """A party's matches that are reviewed together. The case history records who decided, and why.
 
@@ -87,6 +89,7 @@ BLOCKED: Final = Table(
     Column("asset", String(12), nullable=False),
     Column("amount_minor", Number, nullable=False),
     Column("attested_ms", Number, nullable=False),
+    info={"owner": "compliance.stops"},
 )
 """The payments in which the fraud service found a hit.
 
@@ -116,6 +119,7 @@ STOPPED: Final = Table(
     Column("sent_blocks", Number, nullable=False, server_default="0"),
     Column("released_ms", Number),
     Column("return_message", LargeBinary),
+    info={"owner": "compliance.stops"},
 )
 """One row for each amount that a hit has stopped. `compliance.stops` derives its state.
 
@@ -148,6 +152,7 @@ REQUESTS: Final = Table(
     Column("commitment", LargeBinary),
     Column("lists", LargeBinary),
     Column("is_clear", Boolean),
+    info={"owner": "compliance"},
 )
 """The parties that an ISO 20022 payment names, passed from the gateway to the fraud service.
 
@@ -175,6 +180,7 @@ PROGRESS: Final = Table(
     Column("screened", Number, nullable=False),
     Column("completed_ms", Number),
     Column("is_in_force", Boolean),
+    info={"owner": "compliance"},
 )
 """The fraud service's latest report on each bank's directory.
 
@@ -188,6 +194,7 @@ SCANS: Final = Table(
     STORE_METADATA,
     Column("bank", Number, primary_key=True, autoincrement=False),
     Column("content", LargeBinary, nullable=False),
+    info={"owner": "fraud"},
 )
 """Where the rescreening of each bank's directory continues (`fraud.screening.directory_pass`)."""
 
@@ -197,6 +204,7 @@ SETTINGS: Final = Table(
     Column("bank", Number, primary_key=True, autoincrement=False),
     Column("dual_clearing", Boolean, nullable=False),
     Column("holds_back_hits", Boolean),
+    info={"owner": "compliance"},
 )
 """Switches that releases up to 0.6.0 stored. Nothing reads them."""
 
@@ -207,6 +215,7 @@ LOG: Final = Table(
     Column("number", Number, primary_key=True, autoincrement=False),
     Column("hash", String(64), nullable=False),
     Column("content", LargeBinary, nullable=False),
+    info={"owner": "compliance"},
 )
 """Each bank's signed log. `content` is a `policy.Entry`, which names no screened party."""
 
@@ -216,5 +225,6 @@ PROPOSALS: Final = Table(
     Column("bank", Number, primary_key=True, autoincrement=False),
     Column("subject", String(80), primary_key=True),
     Column("content", LargeBinary, nullable=False),
+    info={"owner": "compliance"},
 )
 """The entries that still lack a signature."""

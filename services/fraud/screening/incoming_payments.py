@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Any, Final
 
-from sqlalchemy import Connection, Select, Table, bindparam, exists, select, update
+from sqlalchemy import Connection, Select, Table, bindparam, exists, select
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.compliance.screening import requests as screening_requests
@@ -28,9 +28,11 @@ from tallystick.services.compliance.screening.hits import (
     list_uncleared_hits,
 )
 from tallystick.services.compliance.screening.requests import (
-    FOREVER_MS,
     ScreeningRequest,
+    discard_outdated_results,
+    keep_requests,
     split_request_key,
+    store_message_results,
 )
 from tallystick.services.compliance.stops.gates import find_stopped_credits
 from tallystick.services.compliance.stops.store import (
@@ -50,7 +52,6 @@ from tallystick.services.fraud.screening.decision import (
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
 from tallystick.services.fraud.screening.screener import Screener
-from tallystick.services.sql.changes import Topic, change_rows
 
 PAGE_SIZE: Final = 250
 """Number of messages that are screened in one step."""
@@ -74,11 +75,6 @@ _PAGE_KEYS: Final = select(REQUESTS.c.key).where(_HAS_BANK).limit(PAGE_SIZE)
 _UNSCREENED_KEYS: Final = _PAGE_KEYS.where(_IS_UNSCREENED)
 _HAS_KEY: Final = REQUESTS.c.key.in_(bindparam("keys", expanding=True))
 _LOCK_KEYS: Final = select(REQUESTS.c.key).where(_HAS_KEY).with_for_update()
-_KEEP: Final = update(REQUESTS).where(_HAS_KEY).values(until_ms=FOREVER_MS)
-# The gateway may have stored another message under the same key in the meantime.
-_STORE_RESULT: Final = update(REQUESTS).where(
-    _HAS_KEY, REQUESTS.c.commitment.in_(bindparam("commitments", expanding=True))
-)
 
 
 class IncomingScreening:
@@ -98,7 +94,7 @@ class IncomingScreening:
         for bank, lists in lists_by_bank.items():
             digest, discarded_ms = self._discards.get(bank, (None, 0))
             if digest != lists.digest or abs(now_ms - discarded_ms) >= DISCARD_INTERVAL_MS:
-                await database.write_durably(_discard_results, bank, lists.digest)
+                await database.write_durably(discard_outdated_results, bank, lists.digest)
                 self._discards[bank] = lists.digest, now_ms
         if not await database.read(lambda connection: connection.scalar(_HAS_WORK)):
             return False
@@ -174,8 +170,8 @@ class IncomingScreening:
             for request in requests
         }
         for key, credit in credits_by_key.items():
-            values = {"keys": [key], "bank": requests[0].bank, "position": credit.position}
-            if change_rows(connection, Topic.SCREENED, _KEEP, values):  # unless it is delivered
+            values = {"bank": requests[0].bank, "position": credit.position}
+            if keep_requests(connection, [key], **values):  # unless it is delivered
                 credited = [_add_credit(item, credit) for item in findings[key]]
                 if record_findings(connection, self._screener.vault, credited, self._clock_ms()):
                     findings[key] = []  # a new hit is open, so no state needs to be read
@@ -194,10 +190,7 @@ class IncomingScreening:
                 wake_payments(connection, digests)
             requests_by_result[may_deliver].append(request)
         for may_deliver, group in requests_by_result.items():
-            result = {"is_screened": True, "lists": lists_digest, "is_clear": may_deliver}
-            keys, commitments = [item.key for item in group], [item.commitment for item in group]
-            parameters = result | {"keys": keys, "commitments": commitments}
-            change_rows(connection, Topic.SCREENED, _STORE_RESULT, parameters)
+            store_message_results(connection, group, lists_digest, may_deliver)
 
 
 async def screen_credited_accounts(screener: Screener, payments: Sequence[ObservedPayment]) -> None:
@@ -275,14 +268,6 @@ def _add_credit(finding: Finding, credit: Credit) -> Finding:
     return finding._replace(
         payment=credit.blocked, incoming_position=credit.position, foreign_payer=credit.payer
     )
-
-
-def _discard_results(connection: Connection, bank: int, lists_digest: bytes) -> None:
-    """Have the bank's undelivered messages screened again, unless they were against these lists."""
-    is_outdated = REQUESTS.c.is_clear.is_not(None), REQUESTS.c.lists != lists_digest
-    has_bank = REQUESTS.c.bank.in_(screening_requests.encode_banks(bank))
-    statement = update(REQUESTS).where(has_bank, REQUESTS.c.is_screened.is_not(False), *is_outdated)
-    change_rows(connection, Topic.SCREENED, statement.values(is_screened=False))
 
 
 def _describe_payment(request: ScreeningRequest) -> PaymentToScreen:

@@ -4,10 +4,14 @@ from collections.abc import Sequence
 from os import urandom
 
 from msgspec.structs import replace
-from sqlalchemy import Connection, delete, update
+from sqlalchemy import Connection
 
 from tallystick.services.compliance.screening import releases, signed_log
-from tallystick.services.compliance.screening.hits import has_bank, iter_cleared_pages, load_hits
+from tallystick.services.compliance.screening.hits import (
+    discard_first_approvals,
+    iter_cleared_pages,
+    load_hits,
+)
 from tallystick.services.compliance.screening.lists import list_versions
 from tallystick.services.compliance.screening.policy import (
     Acceptance,
@@ -17,7 +21,6 @@ from tallystick.services.compliance.screening.policy import (
     Start,
     get_subject,
 )
-from tallystick.services.database.tables.screening import HITS, LOG, PROPOSALS
 from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.fraud.screening.list_removals import collect_marks, read_entries
 from tallystick.services.personal_data.vault import Vault
@@ -42,8 +45,7 @@ def update_log(
     policy = signed_log.lock_policy(connection, bank)
     if is_log_lost(connection, bank, pin, reviewers):
         start = _build_start(connection, bank, settings, reviewers)
-        for table in (LOG, PROPOSALS):
-            connection.execute(delete(table).filter_by(bank=bank))
+        signed_log.delete_log(connection, bank)
         signed_log.append_entry(connection, bank, replace(start, replaces=pin or "unknown"))
     elif not policy.is_started:
         start = _build_start(connection, bank, settings, reviewers)
@@ -90,8 +92,7 @@ def _adopt_decisions(connection: Connection, vault: Vault, bank: int) -> dict[st
     An unsigned first approval is discarded, because both officers must sign. So are unsigned
     returns and waivers.
     """
-    approved_hits = update(HITS).where(has_bank(bank), HITS.c.first_approver.is_not(None))
-    connection.execute(approved_hits.values(first_approver=None))
+    discard_first_approvals(connection, bank)
     pages = iter_cleared_pages(connection, bank)
     hits = (hit for page in pages for hit in load_hits(connection, vault, bank, page))
     clearances = map(releases.build_clearance, hits)

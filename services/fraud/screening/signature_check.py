@@ -14,7 +14,7 @@ from time import monotonic
 from typing import Final
 
 import structlog
-from sqlalchemy import Connection, case, select, update
+from sqlalchemy import Connection, select
 
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
@@ -22,7 +22,6 @@ from tallystick.services.compliance.cases.unlisted_hits import raise_hit_alert
 from tallystick.services.compliance.screening import releases
 from tallystick.services.compliance.screening.credit_legs import NO_MESSAGE, derive_hit_id
 from tallystick.services.compliance.screening.hits import (
-    RESCREEN_MESSAGES,
     HitState,
     load_hits,
     load_hits_for_people,
@@ -30,6 +29,7 @@ from tallystick.services.compliance.screening.hits import (
 from tallystick.services.compliance.screening.lists import ListVersion, list_versions
 from tallystick.services.compliance.screening.outdated_results import outdate_results
 from tallystick.services.compliance.screening.policy import Policy, Release, Settings
+from tallystick.services.compliance.screening.requests import rescreen_messages
 from tallystick.services.compliance.screening.signed_log import (
     NOT_STARTED,
     SETUP_REMEDY,
@@ -37,14 +37,13 @@ from tallystick.services.compliance.screening.signed_log import (
     lock_policy,
     read_policy,
 )
-from tallystick.services.compliance.stops.orders import reconsider_payments
+from tallystick.services.compliance.stops.orders import reopen_hit
 from tallystick.services.database.store import access_log
 from tallystick.services.database.tables.screening import BLOCKED, HITS
 from tallystick.services.fraud.screening.hit_alerts import Finding
 from tallystick.services.fraud.screening.list_removals import collect_marks, read_entries
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.batches import batched
-from tallystick.services.sql.changes import Topic, change_rows
 from tallystick.services.sql.connections import Database
 
 SWEEP_INTERVAL_S: Final = 3_600
@@ -181,13 +180,8 @@ class SignatureCheck:
     def _undo(self, connection: Connection, bank: int) -> None:
         lock_policy(connection, bank)
         hit_ids = self._find_unsigned(connection, bank)
-        freeze_state = case((HITS.c.freeze_state == "lift", "done"), else_=HITS.c.freeze_state)
-        reopening = update(HITS).values(
-            state="open", decided_ms=None, is_dormant=None, freeze_state=freeze_state
-        )
         for hit_id in hit_ids:
-            change_rows(connection, Topic.RECORDS, reopening.filter_by(id=hit_id))
-            reconsider_payments(connection, bank, hit_id, is_changed=True)
+            reopen_hit(connection, bank, hit_id)
         for hit in load_hits(connection, self._vault, bank, hit_ids):
             releases.revoke_clearance(connection, bank, hit)
             reason = "The hit was cleared without valid signatures of two reviewers. Decide again."
@@ -195,7 +189,7 @@ class SignatureCheck:
                 connection, self._vault, bank, hit, "Unsigned clearance", reason, unix_ms()
             )
         if count := len(hit_ids):
-            change_rows(connection, Topic.SCREENED, RESCREEN_MESSAGES.filter_by(bank=bank))
+            rescreen_messages(connection, bank)
             outdate_results(connection, bank)
             event = access_log.AccessAction.CHANGE, f"unsigned decisions undone: {count}"
             access = access_log.Access(bank, unix_ms(), access_log.OPERATOR_AUTHOR, *event)

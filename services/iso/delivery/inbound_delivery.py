@@ -35,6 +35,7 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
 from tallystick.services.compliance.screening.requests import (
     delete_requests,
+    keep_requests,
 )
 from tallystick.services.database.cursor import LedgerPosition, decode_position
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
@@ -54,7 +55,6 @@ from tallystick.services.iso.screening.delivery_gate import (
     DeliveryGate,
     InboundMessage,
     ScreenedMessages,
-    keep_requests,
 )
 from tallystick.services.iso.store import interbank_store, offer_store
 from tallystick.services.iso.store.interbank_store import ROWS, Key, Row, State, decode_row
@@ -307,7 +307,7 @@ class InboundDelivery:
             keys = [key for key in messages if states.get(key, State.QUEUED) is not State.QUEUED]
             if not is_immediate:
                 interbank_store.mark_queued(connection, keys)
-                keep_requests(connection, clear)
+                keep_requests(connection, [message.request_key for message in clear])
             elif not self._gate.mark_delivered(connection, self._books, keys, clear):
                 return []
             return [to_outbox_entry(key, kind) for key in keys]

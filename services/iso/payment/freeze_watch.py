@@ -15,7 +15,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.services.compliance.cases import customer_freezes
 from tallystick.services.compliance.cases.freezes import read_credit_freezes
 from tallystick.services.compliance.screening.freeze_scope import read_freeze_links
-from tallystick.services.compliance.screening.hits import RESCREEN_MESSAGES
+from tallystick.services.compliance.screening.requests import rescreen_messages
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.store.customer_payments import count_customer_payments
 from tallystick.services.database.tables.gateway import MESSAGES, State
@@ -26,7 +26,7 @@ from tallystick.services.iso.payment.duplicate_check import CONCURRENT_LOOKUPS_M
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.status.comparison import get_id_status
 from tallystick.services.iso.store import message_store
-from tallystick.services.sql.changes import Topic, change_rows
+from tallystick.services.sql.changes import Topic
 from tallystick.wallet.errors import WalletError
 
 INTERVAL_S: Final = 0.25
@@ -73,8 +73,7 @@ class FreezeWatch:
             self._due_s = self._rest_until_s = 0.0
         restricted = await books.run_query(read_credit_freezes, restrictions.bank)
         if restricted.items() - self._restricted.items():  # messages may have been clear before
-            rescreen = RESCREEN_MESSAGES.filter_by(bank=restrictions.bank)
-            await books.database.write_durably(change_rows, Topic.SCREENED, rescreen)
+            await books.database.write_durably(rescreen_messages, restrictions.bank)
         self._freezes, self._restricted = freezes, restricted
         if not freezes or time.monotonic() < self._due_s:
             return

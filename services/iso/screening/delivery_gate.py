@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from functools import cache
 from typing import Any, Final, NamedTuple, TypeVar
 
-from sqlalchemy import Connection, Select, bindparam, select, update
+from sqlalchemy import Connection, Select, bindparam, select
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.messages import read
@@ -20,11 +20,11 @@ from tallystick.services.compliance.restores.witness import RestoreWitness
 from tallystick.services.compliance.screening.credit_legs import LOST_DECISION, Credit
 from tallystick.services.compliance.screening.lists import read_current_digest
 from tallystick.services.compliance.screening.requests import (
-    FOREVER_MS,
     ScreeningRequest,
     add_requests,
     delete_requests,
     inbound_message_key,
+    keep_requests,
 )
 from tallystick.services.compliance.stops import gates
 from tallystick.services.compliance.stops.decisions import Transfer
@@ -53,14 +53,12 @@ from tallystick.services.iso.store.offer_store import fetch_offers
 from tallystick.services.personal_data.person_keys import KEY_LIST
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.batches import batched
-from tallystick.services.sql.changes import Topic, change_rows
 
 T = TypeVar("T")
 
 _HAS_KEY: Final = REQUESTS.c.key.in_(KEY_LIST)
 _RESULTS: Final = select(*REQUESTS.c["key", "commitment", "lists", "is_clear"]).where(_HAS_KEY)
 _LOCK_RESULTS: Final = _RESULTS.with_for_update()
-_KEEP: Final = update(REQUESTS).where(_HAS_KEY).values(until_ms=FOREVER_MS)
 
 
 class InboundMessage(NamedTuple):
@@ -220,7 +218,7 @@ class DeliveryGate:
         interbank_store.mark_withheld(connection, list(states))
         interbank_store.mark_returned(connection, [item.row.key for item in screened.returned])
         interbank_store.mark_superseded(connection, [item.row.key for item in screened.superseded])
-        keep_requests(connection, [message for message in messages if message.row.key in states])
+        keep_requests(connection, [item.request_key for item in messages if item.row.key in states])
         delete_requests(
             connection, [item.request_key for item in screened.returned + screened.superseded]
         )
@@ -369,9 +367,3 @@ def is_undelivered(
     key = Key(Side.RECEIVED, original.payer_bank or 0, original.id)
     is_open = connection.scalar(select(PASSED.c.until_ms).filter_by(key=key.raw))
     return bool(is_open and find_withheld(connection, bank, [key]))
-
-
-def keep_requests(connection: Connection, messages: Sequence[InboundMessage]) -> None:
-    """Keep the requests of undelivered messages from expiring, so that a hit can withhold them."""
-    for keys in batched(message.request_key for message in messages):
-        change_rows(connection, Topic.SCREENED, _KEEP, {"keys": keys})

@@ -11,12 +11,12 @@ from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import NewRole
-from tallystick.services.books.backup.screening_state import (
+from tallystick.services.compliance.cases.case_payments import describe_screening
+from tallystick.services.compliance.restores.reopening import reopen_decisions
+from tallystick.services.compliance.restores.screening_state import (
     merge_screening_state,
     read_lists_and_hits,
 )
-from tallystick.services.compliance.cases.case_payments import describe_screening
-from tallystick.services.compliance.restores.reopening import reopen_decisions
 from tallystick.services.compliance.screening.requests import (
     delete_requests,
     inbound_message_key,

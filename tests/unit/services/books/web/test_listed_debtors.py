@@ -7,12 +7,12 @@ from unittest.mock import AsyncMock
 import pytest
 from sqlalchemy import insert, update
 
-from tallystick.services.books.backup.screening_state import (
+from tallystick.services.compliance.cases.customer_freezes import read_freezes
+from tallystick.services.compliance.restores.reopening import reopen_decisions
+from tallystick.services.compliance.restores.screening_state import (
     merge_screening_state,
     read_lists_and_hits,
 )
-from tallystick.services.compliance.cases.customer_freezes import read_freezes
-from tallystick.services.compliance.restores.reopening import reopen_decisions
 from tallystick.services.compliance.screening import hits
 from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES, State
 from tallystick.services.database.tables.screening import HITS

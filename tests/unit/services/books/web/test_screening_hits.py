@@ -26,14 +26,14 @@ from tallystick.network.wire.transactions.controls import (
     RestrictionFlag,
 )
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.services.books.backup.screening_state import (
-    merge_screening_state,
-    read_lists_and_hits,
-)
 from tallystick.services.compliance.cases.blocked_amount_queries import list_blocked_amounts
 from tallystick.services.compliance.cases.filing import file_alerts
 from tallystick.services.compliance.cases.freezes import list_due_freezes
 from tallystick.services.compliance.cases.seizures import _decode_plan
+from tallystick.services.compliance.restores.screening_state import (
+    merge_screening_state,
+    read_lists_and_hits,
+)
 from tallystick.services.compliance.screening.hits import (
     BlockedPayment,
     ListMatch,

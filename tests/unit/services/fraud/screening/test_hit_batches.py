@@ -7,10 +7,6 @@ import pytest
 from sqlalchemy import update
 
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.backup.screening_state import (
-    merge_screening_state,
-    read_lists_and_hits,
-)
 from tallystick.services.compliance.cases import hit_batches, hit_queue
 from tallystick.services.compliance.cases.actions import CaseAction, CaseChange, change_case
 from tallystick.services.compliance.cases.closing import close_cleared_cases
@@ -19,6 +15,10 @@ from tallystick.services.compliance.cases.hit_queries import list_waiting_batche
 from tallystick.services.compliance.cases.hit_queue import HitOrder, list_open_hits
 from tallystick.services.compliance.cases.queries import CaseQuery, list_cases
 from tallystick.services.compliance.cases.views import CaseOutcome
+from tallystick.services.compliance.restores.screening_state import (
+    merge_screening_state,
+    read_lists_and_hits,
+)
 from tallystick.services.compliance.screening import hits, policy, signed_log
 from tallystick.services.compliance.screening.hits import ScreenedParty
 from tallystick.services.database.tables.screening import LOG

@@ -7,13 +7,13 @@ from sqlalchemy import delete, insert, select, update
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.backup.screening_state import (
-    merge_screening_state,
-    read_lists_and_hits,
-)
 from tallystick.services.compliance.cases import signed_changes
 from tallystick.services.compliance.cases.actions import CaseAction
 from tallystick.services.compliance.cases.queries import load_case_file
+from tallystick.services.compliance.restores.screening_state import (
+    merge_screening_state,
+    read_lists_and_hits,
+)
 from tallystick.services.compliance.screening import hits, lists, signed_log
 from tallystick.services.compliance.screening.policy import (
     Acceptance,
