@@ -42,7 +42,7 @@ from tallystick.wallet.verification.settlement_accounts import fetch_settlement_
 ATTEMPTS_MAX: Final = 2**16
 """Almost two years of rejections."""
 STEP_VALID_FOR_MS: Final = 600_000
-"""The longest validity of a step. The seizure of a withdrawal must wait this long after its block."""
+"""The longest validity of a step. Seize a withdrawal no sooner than this after its block."""
 TIMEOUT_S: Final = 30.0
 """The time limit of one lookup or submission. The next pass repeats it."""
 RETRY_MS: Final = 10_000

@@ -7,8 +7,6 @@ import pytest
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import NewRole
-from tallystick.services.compliance.screening.stopped_payments import load_stopped_payments
-from tallystick.services.database.tables.screening import STOPPED
 from tests.books.ledgers import ALDER
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
 from tests.unit.network.iso20022.samples import UETR, sample_document
@@ -61,8 +59,8 @@ def test_withdrawal_without_a_message_gets_no_case(gateway):
         gateway.work(1, pause_ms=6_000)
         gateway.run(gateway.search.recover())
     gateway.work()
-    stopped = gateway.run(gateway.database.read(load_stopped_payments, STOPPED.c.bank == ALDER))
-    assert [payment.amount_minor for payment in stopped] == [2]
+    assert gateway.read_blocked_minor(other) == 2
+    assert len(gateway.bank.read_json("/v1/cases")["cases"]) == 1
 
 
 def test_earlier_block_is_lifted_once_its_hit_is_cleared(gateway):
