@@ -362,8 +362,10 @@ def sign_screening_decisions(site: Site) -> None:
     write = harness.database.write_durably
     harness.run(write(append_entry, ALDER, Start(reviewers, Settings(True), {}, {}, b"")))
     harness.run(write(request_change, ALDER, Settings(True, removal_allowance=1)))
-    token = harness.token("read:own submit compliance", ALDER, sub="anna.keller")
-    with site.visit_with_token(token, ANNA) as user:
+    annas_token, token = (
+        harness.token("read:own submit compliance", ALDER, sub=name) for name in reviewers
+    )
+    with site.visit_with_token(annas_token, ANNA) as user:
         user.open(case, "case_file")
         user.tab.locator("form:has([value=clear_hit]) [name=text]").fill("Another birth date.")
         user.press("Clear", "screening_sign")
@@ -372,8 +374,7 @@ def sign_screening_decisions(site: Site) -> None:
         user.press("Sign and submit", "case_file")
         user.sees("has approved clearing")
     bank.hit(bank.customer(), "Tovar Mirelnik", 42_00)
-    for person, name in (ANNA, "Anna"), (BEN, "Ben"):
-        own_token = harness.token("read:own submit compliance", ALDER, sub=name)
+    for person, own_token in (ANNA, annas_token), (BEN, token):
         with site.visit_with_token(own_token, person) as user:
             if person is ANNA:
                 user.open("/hits?sort=weakest&select=all", "hits")
