@@ -19,10 +19,14 @@ from tallystick.wallet.client import Wallet
 HUB_CHANGES: Final = (
     "The hub's token needs the scope `gateway`, also if it has the gateway's issuer and subject.",
     SWITCH_EFFECTS["directory"],
-    "After a sanctions hit is cleared, RJCT waits until reviewers have released the payment's "
-    "blocked amount. Until then, the payment keeps PDNG or BLCK.",
-    "A pacs.004 for a credit that the hub has not received gets an admi.002, and its file is not "
-    "stored. It got PDNG before. The hub must send it again once it has the credit.",
+    (
+        "After a sanctions hit is cleared, RJCT waits until reviewers have released the payment's "
+        "blocked amount. Until then, the payment keeps PDNG or BLCK."
+    ),
+    (
+        "A pacs.004 for a credit that the hub has not received gets an admi.002, and its file is not "
+        "stored. It got PDNG before. The hub must send it again once it has the credit."
+    ),
 )
 """What this release changes for every payment hub. The changelog has the same table."""
 

@@ -103,6 +103,8 @@ class StopModel:
         has_late_block = any(item.kind == "block" for item in state.sent)
         if step is Step.WAIT and has_late_block and not state.books.is_foreign:
             return "the worker sleeps while a block can arrive"
+        if step is Step.WAIT and phase is Phase.BLOCK_REFUSED:
+            return "a refused block is never sent again"
         return state.violation or self._check_outcome(state)
 
     def _read_facts(self, state: State) -> Facts:
@@ -146,6 +148,7 @@ class StopModel:
                     is_released=True, is_manual=facts.is_manual, credited=credited
                 )
                 is_allowed = is_clear or (is_licensed and not self.is_incoming)
+                state = _require(state, not facts.blocked_minor, "released before the lift")
                 return _require(state, is_allowed, "released under a hit")
             case Step.RETURN:
                 state = state._replace(claim=attempt, sent=state.sent | {Sent("return", attempt)})
@@ -168,6 +171,8 @@ class StopModel:
                 yield "the return is rejected", _execute(state, Sent("cancel", item.value))
             if item.kind == "block" and self.refuses_blocks:
                 yield "the block is refused", without._replace(is_refused=True)
+        if state.plan and is_indexed and Sent("seize", state.plan) not in state.sent:
+            yield "the used plan expires", state._replace(plan=0)
         if state.is_refused:
             yield "the refusal ends", state._replace(is_refused=False)
         if state.is_in_doubt and is_indexed and not any(_is_unknown(state, i) for i in state.sent):

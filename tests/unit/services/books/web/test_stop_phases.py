@@ -99,9 +99,9 @@ def test_clearing_the_debtor_keeps_a_frozen_creditors_amount_blocked(gateway, mo
 
 
 def test_hubs_return_is_refused_until_the_credit_is_delivered(gateway):
-    def send_return(incoming, lookup=Unused()):
+    def send_return(incoming, use=None):
         id_ = derive_payment_id("pacs.004", incoming.uetr)
-        ledger = SimpleNamespace(look_up=AsyncMock(return_value={id_: lookup}))
+        ledger = SimpleNamespace(look_up=AsyncMock(return_value={id_: use or Unused()}))
         check = UndeliveredReturns(gateway.harness.books, gateway.vault, ALDER, ledger)
         gateway.intake.validator.file_checks = [check.find_refusal]
         result = gateway.run(gateway.intake.ingest_file([build_hubs_return(incoming).encode()]))
