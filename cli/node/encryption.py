@@ -106,7 +106,7 @@ def encrypt_keys(
 
 
 def decrypt_keys(config: Config, as_json: Json = False) -> None:
-    """Store a node's keys as plaintext files, as older releases and other tools require."""
+    """Store a node's keys as plaintext files, as other tools require."""
     settings = load_node_settings(config)
     paths = KeyFiles.from_config(settings).rewrite(list_key_files(settings), None)
     document = {"files": list(map(str, paths))}

@@ -22,6 +22,7 @@ from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.server.http.client_levels import read_client_protocol_level
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.payment_request import PaymentRequest
+from tallystick.wallet.core.required_level import describe_required_upgrade
 from tests.networks import run_network
 from tests.verifier.npm_package import app, run_command
 from vectors.examples import ExampleNetwork, example_payment
@@ -103,7 +104,7 @@ def test_requests_report_newest_level_in_node_and_browser(
     assert report.since_ms is not None
     assert report.clients == ()
     assert read_client_protocol_level(headers) == NEWEST
-    # The CORS policy of earlier releases allows no other header.
+    # A safelisted header needs no entry in the CORS policy.
     assert headers.keys() <= {"Accept", "Authorization", "Content-Type"}
 
 
@@ -525,10 +526,9 @@ const credentials = [];
 const nodes = bank.nodes.map((node) => async (method, path, body) => {
   if (path !== "/v1/transactions") return node(method, path, body);
   const sent = JSON.parse(body).payee_credentials;
-  if (sent === undefined) return node(method, path, body);
   credentials.push(...sent);
   if (credentials.length <= bank.nodes.length) return respond(429, { code: "OVERLOADED" });
-  return respond(400, { code: "BAD_REQUEST", detail: "payee_credentials: Extra inputs are not permitted" });
+  return node(method, path, body);
 });
 const genesis = readFileSync("tallystick-demo/genesis.json");
 const { status } = await new Network({ genesis, nodes, secret: bank.secret }).payRequest(process.argv[2]);
@@ -536,12 +536,42 @@ console.log(JSON.stringify([status, [...new Set(credentials)]]));
 """
 
 
-def test_credential_is_sent_despite_overload_and_omitted_for_earlier_release(
-    app: Path, network: RunningNetwork
-) -> None:
+def test_credential_is_sent_despite_overload(app: Path, network: RunningNetwork) -> None:
     (app / "credential.js").write_text(CREDENTIAL_SCRIPT)
     with network.blocking_wallet("bank-b") as shop:
         credential = shop.sign_payee_credential(shop.account, "Bäckerei Müller")
         request = shop.request("1.00", "USD", "order-credential", badge=credential)
     output = run_command("node", "credential.js", str(request), folder=app)
     assert json.loads(output) == ["SETTLED", [str(credential)]]
+
+
+LEVEL_SCRIPT = """
+import { readFileSync } from "node:fs";
+import { Network, open } from "tallystick";
+const bank = await open("tallystick-demo", { as: "bank-a" });
+let [level, statusCount] = [9, 0];
+const nodes = bank.nodes.map((node) => async (method, path, body) => {
+  if (path !== "/v1/status") return node(method, path, body);
+  statusCount++;
+  return { status: 200, bytes: new TextEncoder().encode(JSON.stringify({ level })) };
+});
+const client = new Network({ genesis: readFileSync("tallystick-demo/genesis.json"), nodes, secret: bank.secret });
+const pay = (payer, id, mayWait) => payer.pay(process.argv[2], "1.00", "USD", { id, mayWait }).catch((error) => error);
+await pay(bank, "level-earlier", true);
+const [earlier, transfer] = [await pay(client, "level-earlier", true), await pay(client, "level-transfer", false)];
+const refusal = await pay(client, "level-new", true);
+[level, statusCount] = [10, 0];
+const later = [await pay(client, "level-new", true), await pay(client, "level-next", true)];
+const statuses = [earlier, transfer, ...later].map(({ status }) => status);
+console.log(JSON.stringify([statuses, refusal.code, refusal.message, statusCount / nodes.length]));
+"""
+
+
+def test_older_network_gets_only_transfers_until_it_is_raised(
+    app: Path, network: RunningNetwork
+) -> None:
+    (app / "level.js").write_text(LEVEL_SCRIPT)
+    output = run_command("node", "level.js", network.account("bank-b").hex(), folder=app)
+    statuses, code, message, lookups = json.loads(output)
+    assert (statuses, code, lookups) == (["SETTLED"] * 4, "NOT_AT_THIS_LEVEL", 1)
+    assert describe_required_upgrade(9) in message

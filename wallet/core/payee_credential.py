@@ -75,9 +75,6 @@ class PayeeCredential(Struct, array_like=True, frozen=True, forbid_unknown_field
         return _TEXT.read(text)
 
 
-Badge = PayeeCredential
-
-
 _TEXT: Final = TextTokenCodec(
     Codec(PayeeCredential, bytes_max=1_024), "TALLYSTICK-BADGE", "a badge"
 )

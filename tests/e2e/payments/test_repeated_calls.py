@@ -206,7 +206,7 @@ def administration_scenario(actors: Actors) -> Scenario:
         yield Call("bank-b", "assign_bank_role", "settlement-account", holder, id=id_)
     for amount in ("10.00", "20.00"):
         limit = {"asset": "EUR", "tier": 0, "one_payment": amount, "in_24_hours": amount}
-        yield Call("central-bank", "change", {"limit": [limit]}, id=f"limit-{amount}")
+        yield Call("central-bank", "apply_change", {"limit": [limit]}, id=f"limit-{amount}")
 
 
 SCENARIOS = (

@@ -11,6 +11,7 @@ from tallystick.deploy.onboarding import node_setup
 from tallystick.deploy.validator.spare_node import prepare_spare
 from tallystick.node.config import load_config
 from tallystick.node.storage.folder_contents import is_folder_unused, walk_user_entries
+from tallystick.testing import free_base_port
 from tests.unit.cli.books_commands import run_books_init
 from tests.unit.deploy.onboarding.invitations import NOW_MS, prepare_node
 
@@ -38,7 +39,15 @@ def test_only_system_entries_are_ignored(tmp_path: Path) -> None:
 
 def test_network_init_accepts_fresh_volume(tmp_path: Path) -> None:
     result = CliRunner().invoke(
-        network_app, ["init", str(make_fresh_volume(tmp_path)), "--members", "1"]
+        network_app,
+        [
+            "init",
+            str(make_fresh_volume(tmp_path)),
+            "--members",
+            "1",
+            "--base-port",
+            str(free_base_port(2)),
+        ],
     )
     assert result.exit_code == 0, result.output
 

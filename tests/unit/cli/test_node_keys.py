@@ -23,6 +23,7 @@ from tallystick.node.runtime.checkpoint_key import FileCheckpointSigner
 from tallystick.node.runtime.token_vote_signer import VoteKeyUnavailable
 from tallystick.node.runtime.vote_signer import FileVoteSigner
 from tallystick.node.storage.key_sources import create_key_file
+from tallystick.testing import free_base_port
 from tests.unit.cli.encrypted_node import (
     configure_new_key,
     edit_config,
@@ -43,6 +44,7 @@ def node(tmp_path: Path) -> Path:
 def token_node(hsm: SoftHsm, tmp_path: Path) -> NodeConfig:
     uri = hsm.uri("bank", "vote-NAME").replace("NAME", "{name}")
     arguments = ["init", str(tmp_path / "net"), "--members", "2", "--vote-key", uri]
+    arguments += ["--base-port", str(free_base_port(4))]
     result = CliRunner().invoke(network_app, arguments)
     assert result.exit_code == 0, result.output
     config = load_config(tmp_path / "net" / "nodes" / "bank-a" / "node.toml")

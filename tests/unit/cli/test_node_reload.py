@@ -4,15 +4,16 @@ import asyncio
 
 import pytest
 
-from tallystick.cli.bootstrap.commands import network_app
+from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
 from tallystick.node.storage.control_requests import ControlListener, send_control_request
 from tallystick.node.storage.folder_lock import FolderLock
-from tests.unit.cli.encrypted_node import RUNNER, run_node_command
+from tests.unit.cli.encrypted_node import run_node_command
 
 
 async def test_reload_prints_changes_or_the_nodes_error(tmp_path):
-    RUNNER.invoke(network_app, ["init", str(tmp_path / "net"), "--members", "1"])
+    create_network(NetworkPlan(tmp_path / "net", members=1, banks=1), unix_ms())
     node_dir = tmp_path / "net/nodes/bank-a"
     results = [
         {"error": "bad certificate"},

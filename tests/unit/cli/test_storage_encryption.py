@@ -11,9 +11,10 @@ from pathlib import Path
 import pytest
 
 from localnet.waiting import wait_until_async
-from tallystick.cli.bootstrap.commands import network_app
 from tallystick.cli.ledger.commands import ledger_app
+from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
 from tallystick.network.wire.genesis import genesis_from_json
 from tallystick.node.composition import compose_node
 from tallystick.node.config import load_config
@@ -39,8 +40,7 @@ from tests.unit.cli.encrypted_node import (
 @pytest.fixture
 def node_dir(tmp_path: Path) -> Path:
     """Return bank-a's directory in a newly created network."""
-    result = RUNNER.invoke(network_app, ["init", str(tmp_path / "net"), "--members", "1"])
-    assert result.exit_code == 0, result.output
+    create_network(NetworkPlan(tmp_path / "net", members=1, banks=1), unix_ms())
     return tmp_path / "net" / "nodes" / "bank-a"
 
 

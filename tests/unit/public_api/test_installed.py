@@ -9,6 +9,8 @@ from importlib.metadata import metadata
 from pathlib import Path
 
 import tallystick
+from tallystick.common.clock import unix_ms
+from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
 
 WITHOUT_PLYVEL = """
 import sys
@@ -31,9 +33,10 @@ def test_version_matches_installed_package() -> None:
 
 
 def test_missing_plyvel_error_names_packages_to_install(tmp_path: Path) -> None:
-    assert run_without_plyvel("network", "init", str(tmp_path / "net")).returncode == 0
+    create_network(NetworkPlan(tmp_path / "net"), unix_ms())
     folder = tmp_path / "net" / "nodes" / "bank-a"
     for args in (
+        ("network", "init", str(tmp_path / "other")),
         ("node", "run", "--config", str(folder / "node.toml")),
         ("ledger", "verify", str(folder)),
     ):
@@ -42,6 +45,7 @@ def test_missing_plyvel_error_names_packages_to_install(tmp_path: Path) -> None:
         assert "libleveldb-dev" in result.stderr
         assert 'pip install "plyvel<2"' in result.stderr
         assert "Traceback" not in result.stderr
+    assert not (tmp_path / "other" / "genesis.json").exists()
 
 
 def test_wallet_commands_work_without_plyvel() -> None:

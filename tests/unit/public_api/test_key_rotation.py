@@ -199,7 +199,6 @@ def test_key_in_token_is_rotated_and_destroyed_even_after_interruptions(
 
     try:
         network.start()
-        network.raise_to_latest_level()
         for step in ("replace_file", "destroy_token_key"):
             with monkeypatch.context() as patch:
                 patch.setattr(rotation_files, step, fail)

@@ -4,6 +4,8 @@ payments continue without loss.
 
 from pathlib import Path
 
+import pytest
+from msgspec import structs
 from typer.testing import CliRunner
 
 from localnet.waiting import wait_until
@@ -13,17 +15,20 @@ from tallystick.deploy.validator.spare_node import PreparedSpare, prepare_spare
 from tallystick.node.config import load_config
 from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.blocking import BlockingWallet
+from tallystick.wallet.core.required_level import REQUIRED_LEVEL
+from tallystick.wallet.transport.network_file import EndpointEntry
+from tests.networks import NetworkAtLevel, read_status
 from tests.unit.public_api.validator_commands import read_epochs, wait_for_epoch
 
 OLD_ID, SPARE_ID = 1, 501
 """The validator id and spare id of bank-b."""
 
 
-def network_with_spare(folder: Path) -> tuple[RunningNetwork, PreparedSpare]:
+def network_with_spare(folder: Path, level: int) -> tuple[RunningNetwork, PreparedSpare]:
     """Return a network of four validators that trust the spare's TLS key, and the prepared
     spare.
     """
-    network = RunningNetwork(folder)
+    network = NetworkAtLevel(folder, level)
     port = free_base_port(2)
     old_config = load_config(folder / "nodes" / "bank-b" / "node.toml")
     prepared = prepare_spare(
@@ -57,13 +62,21 @@ def activate_spare(network: RunningNetwork, prepared: PreparedSpare) -> None:
     assert result.exit_code == 0, result.output
 
 
-def test_bank_with_lost_disk_rejoins_under_spare_id(tmp_path: Path) -> None:
-    network, prepared = network_with_spare(tmp_path / "network")
+def add_spare_to_network_file(network: RunningNetwork, prepared: PreparedSpare) -> None:
+    """List the spare instead of bank-b's lost node, so that wallets can ask for its readiness."""
+    config = load_config(network.folder / "nodes" / "bank-b-spare" / "node.toml")
+    endpoints = list(network.file.endpoints)
+    url = f"{endpoints[OLD_ID].url.rpartition(':')[0]}:{config.api_port}"
+    endpoints[OLD_ID] = EndpointEntry("spare", url, prepared.keys.tls_key_hash.hex(), SPARE_ID)
+    network.file = structs.replace(network.file, endpoints=tuple(endpoints))
+
+
+@pytest.mark.parametrize("level", [1, REQUIRED_LEVEL])
+def test_bank_with_lost_disk_rejoins_under_spare_id(tmp_path: Path, level: int) -> None:
+    network, prepared = network_with_spare(tmp_path / "network", level)
     network.start()
     try:
-        network.raise_to_latest_level()
-        with network.blocking_wallet("central-bank") as issuer:
-            assert isinstance(issuer.issue(network.account("bank-a"), "100.00", "USD"), Settled)
+        network.fund(network.account("bank-a"), "100.00")
         network.stop_node("bank-b")  # its disk is permanently lost
         with network.blocking_wallet("bank-a") as bank:
             assert pay_and_verify(bank, network, 3) == 0
@@ -91,5 +104,10 @@ def test_bank_with_lost_disk_rejoins_under_spare_id(tmp_path: Path) -> None:
         assert read_epochs(network, "bank-b") == {0}
         with network.blocking_wallet("bank-c") as reader:
             assert reader.balance(confirmed=True).amounts["USD"] == 9
+        # An upgrade needs all four validators, so the spare has made it possible.
+        network.stop_node("bank-b")
+        add_spare_to_network_file(network, prepared)
+        network.raise_to_latest_level()
+        assert read_status(network, "bank-b-spare").level == REQUIRED_LEVEL
     finally:
         network.close()

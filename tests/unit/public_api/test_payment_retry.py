@@ -32,7 +32,6 @@ async def test_second_attempt_resolves_to_first_outcome(
     tallystick_latest_network: RunningNetwork,
 ) -> None:
     network, payee = tallystick_latest_network, tallystick_latest_network.account("bank-b")
-    network.raise_to_latest_level()
     network.fund(network.account("bank-a"), "5.00")
     async with network.wallet("bank-a") as payer:
         first, second = (sign_attempt(payer, payee, "1.00", offset_ms) for offset_ms in (0, 1))

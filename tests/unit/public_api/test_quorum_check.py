@@ -65,7 +65,6 @@ def test_change_is_refused_until_new_set_has_quorum(
     monkeypatch.setattr(quorum_check, "GRACE_PERIOD_S", 120)
     try:
         network.start()
-        network.raise_to_latest_level()
         wait_until(lambda: len(read_status(network, "bank-b").peers_up) == 3)
         assert "501 cannot sign" in read_refusal(*activate, "11" * 32, code="KEY_NOT_HELD")
         network.stop_node("bank-d")

@@ -281,15 +281,14 @@ class FakeNode:
     """If true, the node denies the caller's token access to receipts."""
     says: dict[str, Any] = field(default_factory=dict)
     """Overrides for fields of the status response."""
+    status_requests: int = 0
     receipt_requests: int = 0
     """The number of receipt requests received."""
     id_lookups: list[int] = field(default_factory=list)
     """The number of ids in each bulk lookup received."""
-    supports_id_lookups: bool = False
-    """If false, the node simulates a release without the route for bulk lookups."""
     root_keys: tuple[bytes, ...] | None = None
-    """The root keys reported for every bank, with a threshold of one. None simulates a release
-    without this route.
+    """The root keys reported for every bank, with a threshold of one. None means each bank's
+    keys in the genesis document.
     """
     admitted_name: str | None = ""
     """The name reported for every bank. None simulates a node that does not know the bank."""
@@ -308,11 +307,8 @@ class FakeNode:
         app.router.add_get("/v1/absences/{account}/{id}", self._handle_absence)
         app.router.add_get("/v1/transactions/{account}/{id}", self._handle_not_found)
         app.router.add_get("/v1/accounts/{account}", self._handle_account)
-        app.router.add_get(
-            "/v1/accounts/{account}/limits", self._handle_not_found
-        )  # as an earlier release
-        if self.supports_id_lookups:
-            app.router.add_post("/v1/accounts/{account}/ids", self._handle_used_ids)
+        app.router.add_get("/v1/accounts/{account}/limits", self._handle_limits)
+        app.router.add_post("/v1/accounts/{account}/ids", self._handle_used_ids)
         app.router.add_get("/v1/banks/{bank}/keys", self._handle_root_keys)
         app.router.add_get("/v1/status", self._handle_status)
         self._runner = web.AppRunner(app, shutdown_timeout=0.1)
@@ -421,18 +417,24 @@ class FakeNode:
     async def _handle_not_found(self, request: web.Request) -> web.Response:
         return problem_response(RejectReason.NOT_FOUND)
 
+    async def _handle_limits(self, request: web.Request) -> web.Response:
+        lists = {"limits": [], "deferred": [], "reserved": []}
+        return web.json_response({"height": self.ledger.height, **lists})
+
     async def _handle_account(self, request: web.Request) -> web.Response:
         return web.json_response(self.ledger.account(bytes.fromhex(request.match_info["account"])))
 
     async def _handle_root_keys(self, request: web.Request) -> web.Response:
-        if self.root_keys is None:
-            return problem_response(RejectReason.NOT_FOUND)
+        if self.lags:
+            return problem_response(RejectReason.NOT_READY)
         if self.admitted_name is None:
             return problem_response(RejectReason.BAD_REQUEST)
-        keys = [key.hex() for key in self.root_keys]
+        founders = {bank.id: bank.keys for bank in self.ledger.network.genesis.participants}
+        keys = [key.hex() for key in self.root_keys or founders[int(request.match_info["bank"])]]
         return web.json_response({"keys": keys, "threshold": 1, "name": self.admitted_name})
 
     async def _handle_status(self, request: web.Request) -> web.Response:
+        self.status_requests += 1
         zeros = bytes(32).hex()
         genesis = self.genesis_hash or self.ledger.network.terms.genesis_hash
         return web.json_response(

@@ -187,13 +187,11 @@ from tallystick.testing import free_base_port
 
 
 def test_two_workers_ship_once_and_not_again_after_a_refund_and_a_restore(tallystick_latest_network, tmp_path):
-    tallystick_latest_network.raise_level()
     tallystick_latest_network.start_books()
     asyncio.run(asyncio.wait_for(sell(tallystick_latest_network, tmp_path), TIMEOUT_S))
 
 
 def test_a_rejected_refund_is_not_retried_and_the_page_survives_an_outage(tallystick_latest_network, tmp_path):
-    tallystick_latest_network.raise_level()
     tallystick_latest_network.start_books()
     asyncio.run(asyncio.wait_for(fail(tallystick_latest_network, tmp_path), TIMEOUT_S))
 

@@ -210,13 +210,6 @@ async def test_role_assignment_can_name_the_keys_of_its_holder() -> None:
         await wallet.plan_change({"role": [role]})
     with pytest.raises(NotSent, match="66 hex digits"):
         await wallet.plan_change({"role": [role | {"keys": keys[0][:-1]}]})
-    with pytest.raises(NotSent, match="requires protocol level 8"):
-        await InMemoryWallet(7).plan_change({"role": [role | {"threshold": 2}]})
-
-
-async def test_change_is_refused_at_level_1() -> None:
-    with pytest.raises(NotSent, match="does not support this transaction type yet"):
-        await InMemoryWallet(1).plan_change(as_mapping(CHANGE_FILE))
 
 
 SAVED_VARIANTS = {

@@ -259,7 +259,7 @@ def test_credential_digest_matches_eip712() -> None:
         }
     )
     digest = keccak_256(b"\x19" + signable.version + signable.header + signable.body).digest()
-    assert NETWORK.digester.badge(SHOP, 3, "Café", 5_000) == digest
+    assert NETWORK.digester.payee_credential_digest(SHOP, 3, "Café", 5_000) == digest
 
 
 @pytest.mark.parametrize("width", [7, 40, 72, 1_000])

@@ -22,8 +22,8 @@ OLD, NEW = LocalSigner(bytes([3]) * 32), LocalSigner(bytes([9]) * 32)
 
 
 async def start_payer(fake_cluster: FakeCluster, *signers: LocalSigner | None) -> Wallet:
-    """Return a wallet whose four nodes report these keys. None simulates a node on an older
-    release.
+    """Return a wallet whose four nodes report these keys. None simulates a node that
+    lags.
     """
     wallet = await fake_cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     set_root_keys(fake_cluster, *signers)
@@ -32,7 +32,7 @@ async def start_payer(fake_cluster: FakeCluster, *signers: LocalSigner | None) -
 
 def set_root_keys(fake_cluster: FakeCluster, *signers: LocalSigner | None) -> None:
     for node, signer in zip(fake_cluster.nodes, signers, strict=True):
-        node.root_keys = signer and (signer.key,)
+        node.root_keys, node.lags = signer and (signer.key,), signer is None
 
 
 def request_signed_by(
@@ -82,16 +82,6 @@ async def test_credential_mismatch_refreshes_cached_keys(fake_cluster: FakeClust
     assert len(set(fake_cluster.submitted)) == 1
 
 
-@pytest.mark.parametrize("said", [[None] * 4, [None, None, None, OLD]])
-async def test_genesis_keys_are_used_with_older_nodes(
-    fake_cluster: FakeCluster, said: list
-) -> None:
-    payer = await start_payer(fake_cluster, *said)
-    assert await payer.pay_request(request_signed_by(OLD, fake_cluster))
-    with pytest.raises(NotSent):
-        await payer.pay_request(request_signed_by(NEW, fake_cluster))
-
-
 async def test_neither_key_is_trusted_if_only_one_validator_reports_rotation(
     fake_cluster: FakeCluster,
 ) -> None:
@@ -123,7 +113,7 @@ async def test_concurrent_calls_share_one_key_query(
 
     monkeypatch.setattr(payer.endpoints, "call", recording_call)
     requests = [request_signed_by(OLD, fake_cluster, f"order-{number}") for number in range(20)]
-    assert await asyncio.gather(*map(payer.confirm_request, requests)) == requests
+    assert await asyncio.gather(*map(payer.verify_request, requests)) == requests
     assert len(paths) < 20
 
 

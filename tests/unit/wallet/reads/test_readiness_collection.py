@@ -1,6 +1,4 @@
-"""Right after a protocol upgrade, a lagging node is queried again, but one whose release lacks the
-level is not.
-"""
+"""Readiness is requested once, and an upgrade waits only for nodes that lag behind the others."""
 
 from types import SimpleNamespace
 
@@ -54,32 +52,9 @@ def no_retry_delay(monkeypatch):
     monkeypatch.setattr(protocol_level, "POLL_INTERVAL_S", 0)
 
 
-async def test_lagging_nodes_are_retried_until_they_sign():
-    nodes = FakeValidators([2], [1, 2], [2], [1, 1, 1, 2])
-    signed, errors = await protocol_level.collect_readiness(nodes, 3)
-    assert ([ready.member for ready in signed], errors) == ([0, 1, 2, 3], {})
-    assert nodes.request_counts == [1, 2, 1, 4]
-
-
-async def test_node_that_stays_behind_is_reported_with_its_error(monkeypatch):
-    monkeypatch.setattr(protocol_level, "CATCH_UP_TIMEOUT_S", 0.01)
+async def test_node_that_refuses_is_reported_with_its_error():
     signed, errors = await protocol_level.collect_readiness(FakeValidators([2], [2], [2], [1]), 3)
     assert (len(signed), errors) == (3, {3: "WRONG_LEVEL: the network is at level 1"})
-
-
-@pytest.mark.parametrize(
-    "nodes",
-    [
-        FakeValidators([2], [2], [2], [2], newest_levels=(3, 3, 3, 2)),
-        FakeValidators([1], [1], [1], [1]),
-        FakeValidators([2], [3], [3], [3]),
-    ],
-    ids=["an older release", "a level is skipped", "it is raised already"],
-)
-async def test_nodes_are_not_retried_when_waiting_cannot_help(nodes):
-    _, errors = await protocol_level.collect_readiness(nodes, 3)
-    assert 3 in errors
-    assert nodes.request_counts == [1, 1, 1, 1]
 
 
 @pytest.mark.parametrize(

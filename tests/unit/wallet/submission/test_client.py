@@ -638,7 +638,10 @@ async def test_bulk_receipt_with_flipped_outcome_is_not_trusted(fake_cluster: Fa
 
 
 def test_blocking_wallet_mirrors_async_signatures() -> None:
-    internal = {"first_outcome", "forget_connections"}  # used by `pay`, `resolve` and forks
+    internal = {
+        "find_original_outcome",
+        "forget_connections",
+    }  # used by `pay`, `fetch_outcome` and forks
     for name in (
         attribute
         for attribute in vars(Wallet)

@@ -23,7 +23,6 @@ from tallystick.wallet.payment_requests import gateway_returns
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedBefore, Word
 from tallystick.wallet.submission.validator_lookups import ReturnsLookup
 from tallystick.wallet.verification import epoch_download
-from tests.unit.wallet import fake_cluster
 from tests.unit.wallet.fake_cluster import LONG_TIMEOUTS, FakeCluster
 from tests.unit.wallet.fake_node import FakeNode, settle_all
 from tests.unit.wallet.networks import NOW_MS, small_network
@@ -112,7 +111,6 @@ async def validators(tmp_path, monkeypatch):
 
     result = Validators(FakeCluster(small_network(), tmp_path))
     monkeypatch.setattr(FakeNode, "_handle_used_ids", respond)
-    monkeypatch.setattr(fake_cluster, "FakeNode", partial(FakeNode, supports_id_lookups=True))
     monkeypatch.setattr(epoch_download, "download_epoch_steps", result.learn_epoch)
     await result.connect()
     yield result
@@ -294,8 +292,11 @@ async def test_returned_amount_needs_enough_current_validators(
     assert (lookup.agreed and lookup.agreed.settled_minor) == settled_minor
 
 
-async def test_validators_of_an_earlier_release_leave_returns_to_the_books(validators, monkeypatch):
+async def test_returns_are_left_to_the_books_only_if_validators_lack_ids(validators, monkeypatch):
     wallet = validators.wallet
+    with pytest.raises(Unreachable, match="No refund was sent"):  # they do not answer the query
+        await gateway_returns.fetch_returned_amount(wallet, PAYMENT, [], 0)
+    monkeypatch.setattr(gateway_returns, "query_validators", AsyncMock(return_value=None))
     monkeypatch.setattr(wallet.reader, "balance", AsyncMock(side_effect=Archived("Pruned.")))
     fetch = AsyncMock(return_value=SimpleNamespace(settled_minor="7", pending_minor="0"))
     monkeypatch.setattr(BooksClient, "fetch_returned_amount", fetch)

@@ -287,15 +287,10 @@ async def test_batch_item_is_withdrawn_on_queue_timeout() -> None:
     assert await task == "patient"
 
 
-@pytest.mark.parametrize("nodes", ["current", "one lags", "older release"])
+@pytest.mark.parametrize("nodes", ["current", "one lags"])
 async def test_merged_id_lookups_find_earlier_payment(
-    fake_cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, nodes: str
+    fake_cluster: FakeCluster, nodes: str
 ) -> None:
-    supports_lookups = nodes != "older release"
-    monkeypatch.setattr(
-        "tests.unit.wallet.fake_cluster.FakeNode",
-        partial(FakeNode, supports_id_lookups=supports_lookups),
-    )
     wallet = await fake_cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     pay = partial(wallet.pay, fake_cluster.creditor, "1.00", "USD")
     await pay(id=f"order-{COUNT - 1}")
@@ -303,18 +298,14 @@ async def test_merged_id_lookups_find_earlier_payment(
     outcomes = await asyncio.gather(*(pay(id=f"order-{number}") for number in range(COUNT)))
     assert [outcome.settled_before for outcome in outcomes] == [False] * (COUNT - 1) + [True]
     assert len(fake_cluster.submitted) == COUNT
-    if supports_lookups:
-        assert fake_cluster.nodes[1].id_lookups == [COUNT - ALONE]
-        assert fake_cluster.nodes[1].receipt_requests <= ALONE + 2
+    assert fake_cluster.nodes[1].id_lookups == [COUNT - ALONE]
+    assert fake_cluster.nodes[1].receipt_requests <= ALONE + 2
 
 
 @pytest.mark.parametrize("trouble", ["pruned", "down"])
 async def test_one_validator_cannot_declare_merged_ids_unused(
-    fake_cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, trouble: str
+    fake_cluster: FakeCluster, trouble: str
 ) -> None:
-    monkeypatch.setattr(
-        "tests.unit.wallet.fake_cluster.FakeNode", partial(FakeNode, supports_id_lookups=True)
-    )
     wallet = await fake_cluster.start(*[settle_all] * 4, timeouts=LONG_TIMEOUTS)
     for node in fake_cluster.nodes[1:]:
         if trouble == "pruned":
