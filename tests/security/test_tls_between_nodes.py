@@ -601,12 +601,14 @@ async def test_report_is_exchanged_only_between_admitted_validators(cluster: Pee
     assert await observer.fetch_report(peer, peer.node) is None
 
 
-@pytest.mark.parametrize("earlier_end", ["dialler", "listener"])
-async def test_peer_without_the_subprotocol_is_told_to_upgrade(cluster, monkeypatch, earlier_end):
+@pytest.mark.parametrize(("old_id", "current_id"), [(0, 1), (1, 0)], ids=["dialler", "listener"])
+async def test_peer_without_the_subprotocol_is_refused_with_the_remedy(
+    cluster, monkeypatch, old_id, current_id
+):
     def omit_protocols(original):
         return lambda *arguments, **options: original(*arguments, **options | {"protocols": ()})
 
-    if earlier_end == "dialler":
+    if old_id < current_id:
         monkeypatch.setattr(ClientSession, "ws_connect", omit_protocols(ClientSession.ws_connect))
     else:
         constructor = omit_protocols(web.WebSocketResponse.__init__)
@@ -614,5 +616,9 @@ async def test_peer_without_the_subprotocol_is_told_to_upgrade(cluster, monkeypa
     with capture_logs() as logs:
         _, listener = await cluster.start(1, (0,))
         _, dialler = await cluster.start(0, (1,))
-        await wait_until_async(lambda: "connects only to release 0.6.0 or later" in str(logs))
+        refusal = await wait_until_async(
+            lambda: next((log for log in logs if log.get("peer") == old_id), None)
+        )
+    assert refusal["log_level"] == "warning"
+    assert refusal["why"].endswith(f"release 0.6.0 or later; upgrade node {old_id}")
     assert listener.up == dialler.up == []
