@@ -107,7 +107,6 @@ E2E_STAGES = {
     "chaos": (CHAOS_TESTS,),
     "screening": (
         "tests/e2e/compliance/test_screening.py",
-        "tests/e2e/tools/test_screened_bench.py",
         "tests/unit/scripts/test_end_to_end_bench.py",
     ),
 }

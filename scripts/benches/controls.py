@@ -36,8 +36,8 @@ from tallystick.node.core.mempool.admission import BodyChecker
 from vectors.examples import CREATED_MS
 
 WARM_UP_ROUNDS: Final = 3
-PAYMENTS: Final = 2_000
-"""Transfers per block."""
+PAYMENTS: Final = 500
+"""Transfers per block. The most expensive case must fit into the budget of a block."""
 ADMITTED: Final = 250
 """Transfers whose admission is timed in each round."""
 

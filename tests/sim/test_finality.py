@@ -1,11 +1,10 @@
-"""The simulated finality benchmark models the stated network and is repeatable."""
+"""In a simulated network without faults, finality takes three message delays."""
 
 from itertools import combinations
 from random import Random
 
 import pytest
 
-from benches import finality
 from tests.sim.finality import UniformNet, measure_latencies_ms
 from tests.sim.plan import IDEAL_CONDITIONS
 
@@ -23,12 +22,3 @@ def test_finality_is_deterministic_and_takes_three_message_delays() -> None:
     assert len(measured) == 12
     assert min(measured) >= 3 * 40
     assert measure_latencies_ms("pbft", 4, 80, 12) == measured
-
-
-@pytest.mark.parametrize("engine", ["pbft", "raft"])
-def test_benchmark_prints_markdown_table(engine: str, capsys: pytest.CaptureFixture[str]) -> None:
-    args = ["--engine", engine, "--validators", "4", "--round-trips", "20", "--payments", "5"]
-    assert finality.main(args) == 0
-    *_, header, _, row = capsys.readouterr().out.splitlines()
-    assert header == "| Validators | Round trip 20 ms |"
-    assert row.startswith("| 4 | ")

@@ -16,6 +16,7 @@ from tallystick.server.auth.tokens import Scope
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.core.tx_builder import Terms
+from tests.networks import NetworkAtLevel
 
 OTHER_BANKS = ("bank-b", "bank-c", "bank-d")
 """The banks whose nodes refuse the governor's token. Only bank-a's node accepts it."""
@@ -25,7 +26,7 @@ RAISE = f"network level raise --latest --ready ready {GOVERNOR}"
 
 @pytest.fixture
 def network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningNetwork]:
-    network = RunningNetwork(tmp_path / "network")
+    network = NetworkAtLevel(tmp_path / "network", level=1)
     chain, expires_s = Terms.of(network.file.genesis).chain, int(time.time()) + 3_600
     document = json.loads((network.folder / "network.json").read_text())
     for endpoint in document["endpoints"]:  # A token is sent only to the node that accepts it.

@@ -1,6 +1,7 @@
 """The governor upgrades a running network's protocol level with the CLI, and payments continue."""
 
 import json
+import re
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.errors import NotSent
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.outcomes import Settled
+from tallystick.wallet.core.required_level import describe_required_upgrade
 from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES
 from tests.networks import run_network
 
@@ -57,7 +59,7 @@ def test_governor_upgrades_protocol_when_all_validators_are_ready(
         assert "the network is at protocol level 2" in repeated["error"]["sentence"]
 
 
-def test_features_are_refused_below_their_level(tmp_path: Path) -> None:
+def test_features_are_refused_until_the_network_is_upgraded(tmp_path: Path) -> None:
     limits = tmp_path / "limits.toml"
     limits.write_text('[[limit]]\nasset = "USD"\ntier = 3\none_payment = "7500.00"\n')
     with (
@@ -66,14 +68,16 @@ def test_features_are_refused_below_their_level(tmp_path: Path) -> None:
     ):
         change = "change", str(limits), "--as", "central-bank", "--yes"
         refusal = run_tallystick(network.folder, *change, exit_codes=(1, 2))
-        assert "does not support this transaction type" in refusal.stderr
-        with pytest.raises(NotSent, match="level 5, but the network is at level 1"):
-            governor.redeem("1.00", "USD")
-        with pytest.raises(NotSent, match="Manual capture requires protocol level 5"):
-            governor.request("1.00", "USD", "too early", capture="manual")
-        network.raise_level(5)
-        with pytest.raises(NotSent, match="level 6, but the network is at level 5"):
-            governor.queue_payment(network.account("bank-b"), "1.00", "USD")
+        assert describe_required_upgrade(1) in " ".join(refusal.stderr.split())
+        for level in 1, NEWEST - 1:
+            network.raise_level(level)
+            remedy = re.escape(describe_required_upgrade(level))
+            with pytest.raises(NotSent, match=remedy):
+                governor.redeem("1.00", "USD")
+            with pytest.raises(NotSent, match=remedy):
+                governor.queue_payment(network.account("bank-b"), "1.00", "USD")
+        network.raise_level(NEWEST)
+        assert governor.apply_change(limits)
 
 
 def test_upgrade_to_latest_applies_all_levels_and_is_idempotent(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""A network upgrades to level 7: the governor is warned of outdated clients, and a bank replaces
+"""A network upgrades from level 6: the governor is warned of outdated clients, and a bank replaces
 its root account's public seed with only its own keys and token.
 """
 
@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from tallystick import LocalSigner, Settled
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.aml_findings import blinds_for
 from tallystick.network.proofs.state_proof import derive_blinding_salt
 from tallystick.network.wire.transactions import ReplaceSeed
@@ -78,7 +79,7 @@ def test_doctor_warns_until_bank_with_two_keys_replaces_its_seed(network: Runnin
         "NOT_AT_THIS_LEVEL"
         in run_command_line("account replace-seed --as bank-b", (1, 2, 4)).output
     )
-    network.raise_level(7)
+    network.raise_level(NEWEST)
     Path("windows.jwt").write_text(network.token("bank-b") + "\r\n", "utf-16")
     (warning,) = run_seed_checks("--token-file windows.jwt")
     assert warning["do"] == "tallystick account replace-seed --as bank-b"
@@ -106,7 +107,7 @@ def test_doctor_warns_until_bank_with_two_keys_replaces_its_seed(network: Runnin
 def test_seed_replacement_is_idempotent_and_survives_restart(
     network: RunningNetwork,
 ) -> None:
-    network.raise_level(7)
+    network.raise_level(NEWEST)
     with network.blocking_wallet("bank-b") as bank:
         earlier = bank.pay(network.account("bank-a"), "1.00", "USD", id="before")
         authorization = bank.authorize(network.account("bank-a"), "5.00", "USD")
@@ -145,7 +146,7 @@ def read_every_route(
 
 
 def test_no_route_shows_new_seed_to_another_bank_or_customer(network: RunningNetwork) -> None:
-    network.raise_level(7)
+    network.raise_level(NEWEST)
     customer = network.open_account("bank-b", LocalSigner.generate())
     with network.blocking_wallet("bank-b") as bank:
         replacements = [bank.replace_seed(), bank.replace_seed(holder=customer)]
