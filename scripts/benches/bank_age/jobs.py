@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from datetime import date
 from functools import partial
 
-from sqlalchemy import Connection, text
+from sqlalchemy import Connection
 
 from benches.bank_age import commands
 from benches.bank_age.banks import SERVICES, Bank
@@ -43,14 +43,8 @@ IDLE_S = 10
 _UNDO_MIGRATIONS = (
     "ALTER TABLE iso_messages ALTER number TYPE integer",
     "ALTER TABLE iso_answers ALTER message TYPE integer",
-    """
-    CREATE TABLE pending_indexes AS
-    SELECT indexname || '_again' AS name,
-        replace(indexdef, indexname, 'CONCURRENTLY ' || indexname || '_again') AS statement
-    FROM pg_indexes WHERE indexname ~ '_(message|instruction)_token$'
-    """,
 )
-"""Leaves `books migrate` the long steps of an upgrade from 0.5.0: four indexes and the numbers."""
+"""Leaves `books migrate` the step that runs beside payments: widening the message numbers."""
 
 
 @dataclass(slots=True)
@@ -223,16 +217,10 @@ class BankJobs:
             for statement in _UNDO_MIGRATIONS:  # two table locks could deadlock with a service
                 await books.database.write(Connection.exec_driver_sql, statement)
 
-        async def drop_copies(books: Books) -> None:
-            query = text("SELECT indexname FROM pg_indexes WHERE indexname ~ '_again$'")
-            while name := await books.database.read(lambda connection: connection.scalar(query)):
-                await books.database.write(Connection.exec_driver_sql, f"DROP INDEX {name}")
-
         await asyncio.to_thread(run_on_stores, config, undo)
         figures = await self.run_beside_payments(
             self.bank.run, "books", "migrate", commands.BOOKS_CONFIG
         )
-        await asyncio.to_thread(run_on_stores, config, drop_copies)
         return {"books migrate": figures}
 
     async def measure_failover(self) -> Result:

@@ -13,7 +13,7 @@ import time
 import tomllib
 import uuid
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, chdir
+from contextlib import asynccontextmanager, chdir
 from dataclasses import dataclass
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
@@ -25,30 +25,34 @@ from msgspec import structs
 from web3 import Web3
 
 import tallystick.web3
-from localnet.network import ChildProcess, find_free_ports, get_first_port, tallystick_command
-from localnet.waiting import wait_until_async
+from localnet.gateway import BOOKS_PATH_SETTINGS, LocalGateway, index_blocks, set_up_gateways
+from localnet.network import (
+    ChildProcess,
+    LocalNetwork,
+    tallystick_command,
+)
+from localnet.waiting import wait_until
 from tallystick import BlockingWallet, LocalSigner, Wallet
 from tallystick.common.atomic_files import create_private_file
 from tallystick.common.clock import unix_ms
 from tallystick.deploy.credentials import tokens
 from tallystick.deploy.local_network.network_init import BANK_SCOPES
+from tallystick.deploy.sandbox.founding import format_toml
 from tallystick.errors import BadFile, NotSent
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.server.auth.tokens import Scope
-from tallystick.services.books.sync.block_follower import follow
 from tallystick.services.fraud.validator_access import ValidatorAccess
-from tallystick.services.iso import service as gateway_service
-from tallystick.services.iso.config import load_config as load_gateway_config
-from tallystick.services.personal_data.payee_directory import add_payees
 from tallystick.services.personal_data.payee_entry import build_payee
-from tallystick.services.personal_data.vault import open_vault
-from tallystick.services.runtime.books_config import load_config as load_books_config
-from tallystick.services.runtime.books_database import open_books
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.tx_builder import Terms
-from tests.e2e.compliance.compliance_guide import OFFICER, enter_bank_folder, run, run_until
+from tests.e2e.compliance.compliance_guide import (
+    enter_bank_folder,
+    run,
+    run_until,
+    set_up_screening,
+)
 from tests.e2e.credentials import http_get
 from tests.e2e.gateway.stepped_gateway import build_message
 from tests.e2e.web3.erc20 import usd_contract
@@ -353,104 +357,72 @@ async def test_books_service_serves_admitted_bank_without_restart(
     assert ("order-1" in page, 'role="alert"' in page.partition("<main")[2]) == (True, False), page
 
 
-class Gateway:
-    """A bank's gateway on a shard of its own, which runs in this process."""
+class GrowingNetwork(LocalNetwork):
+    """A network's folder, with one more bank than its network.json lists."""
 
-    def __init__(self, network: RunningNetwork, name: str, number: int, bic: str) -> None:
-        self.name, self.number, self.folder = name, number, network.folder / "hubs" / name
-        self.config, self.books = self.folder / "iso.toml", self.folder / "books.toml"
-        self.address = f"127.0.0.1:{find_free_ports(1, get_first_port() + 1_500 + 10 * number)}"
-        books = tomllib.loads((network.folder / "books" / "books.toml").read_text())
-        for key in ("network", "token", "jwks", "tls_key", "tls_certificate"):
-            books[key] = str(network.folder / "books" / books[key])
-        settings = {
-            "books": "books.toml",
-            "keystore": f"../../wallets/{name}.keystore.json",
-            "password": f"../../wallets/{name}.password",
-            "token": f"../../tokens/{name}.jwt",
-            "bic": bic,
-            "listen": self.address,
-            "hand_over": True,
-        }
-        self.folder.mkdir(parents=True)
-        for path, values in (
-            (self.books, books | {"banks": [str(number)]}),
-            (self.config, settings),
-        ):
-            path.write_text("".join(f"{key} = {json.dumps(values[key])}\n" for key in values))
+    def __init__(self, bank: Applicant) -> None:
+        super().__init__(bank.network.folder)
+        self._participant = {"name": bank.name, "id": bank.number, "root_account": bank.root.hex()}
 
-    async def run_command(self, command: str) -> str:
-        code, output = await asyncio.to_thread(run, f"{command} --config {self.config}")
-        assert code == 0, output
-        return output
-
-    def follow_ledger(self, stack: AsyncExitStack) -> None:
-        config, stopping = load_books_config(self.books), asyncio.Event()
-        database = open_books(config, self.books)
-        stack.push_async_callback(database.close)
-        stack.push_async_callback(
-            asyncio.wait, [asyncio.create_task(follow(config, database, stopping))]
-        )
-        stack.callback(stopping.set)
-
-    async def start(self, stack: AsyncExitStack) -> None:
-        await self.run_command(f"iso card --address https://{self.address}")
-        is_ready = asyncio.Event()
-        config = load_gateway_config(self.config)
-        task = asyncio.create_task(
-            gateway_service._serve(config, self.config, lambda _: is_ready.set())
-        )
-        task.add_done_callback(lambda _: is_ready.set())
-        stack.push_async_callback(asyncio.wait, [task])
-        stack.callback(task.cancel)
-        await is_ready.wait()
-        assert not task.done(), task.exception()
-
-    async def add_partner(self, other: "Gateway", root: AccountId) -> None:
-        descriptor = load_gateway_config(other.config)
-        assert other.name in await self.run_command(f"iso trust {descriptor.card}")
-        config = load_books_config(self.books)
-        vault, database = open_vault(config, self.books), open_books(config, self.books)
-        payee = build_payee(other.name, root, bic=descriptor.bic)
-        try:
-            await database.write_durably(add_payees, vault, self.number, [payee], [], "test", 1)
-        finally:
-            await database.close()
-            vault.close()
-
-    async def wait_for_message(self, folder: str, *texts: str) -> None:
-        def read_messages() -> list[str]:
-            return [path.read_text() for path in self.folder.glob(f"messages/{folder}/*.xml")]
-
-        def has_message() -> bool:
-            return any(all(text in message for text in texts) for message in read_messages())
-
-        await wait_until_async(has_message, read_messages)
+    @property
+    def document(self) -> dict:
+        document = super().document
+        return document | {"participants": [*document["participants"], self._participant]}
 
 
-async def test_running_gateway_exchanges_payments_with_admitted_banks_shard(
-    network: RunningNetwork, bank: Applicant
+def plan_gateway(network: LocalNetwork, name: str, bics: dict[str, str]) -> LocalGateway:
+    """Return a gateway on a shard of its own, whose books.toml exists before the gateway does."""
+    shard = network.folder / "shards" / name
+    shard.mkdir(parents=True)
+    books = tomllib.loads((network.folder / "books" / "books.toml").read_text())
+    for key in books.keys() & BOOKS_PATH_SETTINGS:
+        books[key] = str(network.folder / "books" / books[key])
+    books |= {"banks": [str(network.bank_ids[name])], "database": f"sqlite:///{shard}/books.sqlite"}
+    (shard / "books.toml").write_text(format_toml(books))
+    return LocalGateway(network, name, books_template=shard, bics=bics)
+
+
+def wait_for_message(gateway: LocalGateway, folder: str, *texts: str) -> None:
+    def read_messages() -> list[str]:
+        return [path.read_text() for path in gateway.place(folder).glob("*.xml")]
+
+    def has_message() -> bool:
+        return any(all(text in message for text in texts) for message in read_messages())
+
+    wait_until(has_message, read_messages)
+
+
+def test_running_gateway_exchanges_payments_with_admitted_banks_shard(
+    network: RunningNetwork, bank: Applicant, request: pytest.FixtureRequest
 ) -> None:
-    founder = Gateway(network, "bank-a", 2, "BANKDEFF")
-    newcomer = Gateway(network, bank.name, bank.number, "BANKFRPP")
+    bics = {"bank-a": "BANKDEFF", bank.name: "BANKFRPP"}
+    founder = plan_gateway(LocalNetwork(network.folder), "bank-a", bics)
+    newcomer = plan_gateway(GrowingNetwork(bank), bank.name, bics)
+    for gateway in founder, newcomer:
+        request.addfinalizer(gateway.stop)
+    # The shard is assigned before the admission.
+    asyncio.run(index_blocks(newcomer.books_template / "books.toml", 1))
+    set_up_gateways(founder)
+    founder.start()
+    bank.admit()
+    set_up_gateways(newcomer)
+    newcomer.start()
+    pairs = (founder, newcomer), (newcomer, founder)
+    for gateway, partner in pairs:
+        network.fund(gateway.account, "100.00", "EUR")
+        code, output = run(f"iso trust {partner.folder}/hub-card.json --config {gateway.config}")
+        assert (code, partner.bank in output) == (0, True), output
+        payee = build_payee(partner.bank, partner.account, bic=bics[partner.bank])
+        asyncio.run(gateway.add_payees([payee]))
     swapped_bics = {"BANKDEFF": "BANKFRPP", "BANKFRPP": "BANKDEFF"}
-    async with AsyncExitStack() as stack:
-        founder.follow_ledger(stack)
-        newcomer.follow_ledger(stack)  # the shard is assigned before the admission
-        await founder.start(stack)
-        await asyncio.to_thread(bank.admit)
-        await newcomer.start(stack)
-        await founder.add_partner(newcomer, bank.root)
-        await newcomer.add_partner(founder, network.account("bank-a"))
-        for payer, payee in ((founder, newcomer), (newcomer, founder)):
-            uetr = str(uuid.uuid4())
-            message = build_message(uetr, "pacs.009.001.08")
-            if payer is newcomer:
-                message = re.sub("BANKDEFF|BANKFRPP", lambda bic: swapped_bics[bic[0]], message)
-            (payer.folder / "order.xml").write_text(message)
-            (payer.folder / "order.xml").rename(payer.folder / "messages" / "in" / "order.xml")
-            await payer.wait_for_message("out", uetr, "ACSC")
-            await payee.wait_for_message("received", uetr)
+    for payer, payee in pairs:
+        uetr = str(uuid.uuid4())
+        message = build_message(uetr, "pacs.009.001.08")
+        if payer is newcomer:
+            message = re.sub("BANKDEFF|BANKFRPP", lambda bic: swapped_bics[bic[0]], message)
+        payer.hand_in("order.xml", message.encode())
+        wait_for_message(payer, "out", uetr, "ACSC")
+        wait_for_message(payee, "received", uetr)
 
 
 async def test_running_fraud_service_verifies_credential_of_admitted_bank(
@@ -486,9 +458,7 @@ def test_admitted_bank_sets_up_its_fraud_service(
     enter_bank_folder(network, bank.name, tmp_path, monkeypatch)
     Path("payees.csv").write_text(f"name,account\nJonas Achterberg,{customer.hex()}\n")
     run_until(f"payees import payees.csv --as {bank.name}", ["added: 1"])
-    options = f"{OFFICER} --list eu=example.csv --listen 127.0.0.1:{find_free_ports(1)}"
-    code, output = run(f"compliance init --as {bank.name} {options} --no-model --yes")
-    assert code == 0, output
+    set_up_screening(network, bank.name)
     run_until(f"compliance check --bank {bank.name}", ["ok      ledger"])
     if not runs_service:
         return

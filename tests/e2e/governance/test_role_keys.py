@@ -75,6 +75,6 @@ def test_host_cannot_take_the_role_by_replacing_keys_just_before_the_handover(
         monkeypatch.setattr(Wallet, "apply_change", replace_keys_first)
         handover = run_change(account, key if names_keys else None)
         assert [bool(replacement) for replacement in replacements] == [True], handover.output
-        assert handover.exit_code == 1, handover.output
+        assert (handover.exit_code, "rejected: " in handover.stdout) == (1, True), handover.output
         with network.blocking_wallet("bank-a") as wallet:
             assert not wallet.state_record("role/governor").value

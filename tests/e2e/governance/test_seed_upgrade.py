@@ -74,7 +74,9 @@ def test_doctor_warns_until_bank_with_two_keys_replaces_its_seed(network: Runnin
         "root account seed of bank-b",
         "look",
     )
-    assert "upgrade to protocol level 7" in early_finding["do"]
+    assert (
+        "network level raise --latest" in run_command_line("doctor --as bank-b", (0, 1, 3)).output
+    )
     assert (
         "NOT_AT_THIS_LEVEL"
         in run_command_line("account replace-seed --as bank-b", (1, 2, 4)).output
