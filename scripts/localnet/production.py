@@ -139,7 +139,7 @@ class ProductionNetwork:
     def start_unfunded_banks(
         self, settings: Mapping[str, object] | None = None, lists: Mapping[str, Path] | None = None
     ) -> None:
-        uses_directory = self.consortium.python == sys.executable  # 0.5.0 has no directory
+        uses_directory = self.consortium.python == sys.executable  # an upgraded network has none
         defaults: dict[str, object] = {"banks": []} if uses_directory else _EARLIER_SWITCHES
         values = {bank.name: {**defaults, **(settings or {})} for bank in self.banks}
         if self.has_third_bank:

@@ -262,10 +262,10 @@ class ProductionBank:
         self.wait_until_ready(count + (list(map(Path.read_bytes, configs)) != old_contents))
         return file_count
 
-    def run_setup(self, approver: StaffMember | None = None) -> int:
+    def run_setup(self, approver: StaffMember | None = None, *options: str) -> int:
         file_count = 0
         for _ in range(SETUP_RUNS_MAX):
-            command = "bank", "setup", "--yes", "--json", "--timeout=60"
+            command = "bank", "setup", "--yes", "--json", "--timeout=60", *options
             output = self.party.run(*command, exit_code=(0, _EXIT_WAITING), with_root_keys=True)
             result = json.loads(output)
             if result["status"] == "complete":

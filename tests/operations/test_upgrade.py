@@ -1,7 +1,7 @@
 """Upgrades networks from earlier releases as the manual says, while hubs pay.
 
-In the case `instances`, bank-b has two machines on one PostgreSQL cluster, and upgrades first.
-bank-a has one machine. The case `aged-systemd` is in `aged_upgrade`.
+bank-b has two machines on one PostgreSQL cluster, and the other banks use SQLite. Only the previous
+release is upgraded one party at a time. The upgrade under systemd is in `aged_upgrade`.
 """
 
 import os
@@ -10,21 +10,30 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 import tomllib
+from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
 from localnet import hub_audit
+from localnet.consortium import SERVICES
 from localnet.errors import ScriptError
 from localnet.hub_pending import PendingPayments, poll_wallets
 from localnet.hub_sanctions import Sanctions
 from localnet.hub_traffic import MIX, HubTraffic, run_hubs
 from localnet.network import BOOKS
 from localnet.production_bank import START_S_MAX, ProductionBank
-from localnet.production_instances import LEASES
-from localnet.releases import find_release_unavailable_reason, unpack_previous_release
+from localnet.releases import (
+    PREVIOUS_COMMIT,
+    PREVIOUS_VERSION,
+    find_release_unavailable_reason,
+    run_release_command,
+    unpack_previous_release,
+)
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.deploy.sandbox.founding import format_toml
 from tests.fork_server import ForkServer
@@ -32,24 +41,40 @@ from tests.operations.aged_upgrade.procedure import upgrade_aged_network
 
 pytestmark = [pytest.mark.allow_lag, pytest.mark.real_timeouts]
 
-COMMIT, VERSION, OLD_LEVEL, NEW_LEVEL = "38c6d2d", "0.4.0", 8, NEWEST
-NEW_SETTINGS = ("four_eyes", "payers", "treasurers", "readers", "instant", "safe_refunds")
-NEW_FEATURES = "four_eyes = true\ninstant = true\n"
 IS_CONFIDENTIAL = os.environ.get("TALLYSTICK_TEST_FORM") == "confidential"
-CASES = ["instances"] if IS_CONFIDENTIAL else ["instances", "aged-systemd"]
+UNCONFIRMED = 3
+"""The exit status of a plan that awaits `--hub-certified`."""
+
+
+class Release(NamedTuple):
+    commit: str
+    level: int
+    unknown_settings: tuple[str, ...] = ()
+    """The keys of `bank.toml` that later releases added."""
+
+
+ADDED_IN_0_5_0 = "four_eyes", "payers", "treasurers", "readers", "instant"
+RELEASES = {
+    PREVIOUS_VERSION: Release(PREVIOUS_COMMIT, 10),
+    "0.5.0": Release("c512541", 9, ("safe_refunds",)),
+    "0.4.0": Release("38c6d2d", 8, ("safe_refunds", *ADDED_IN_0_5_0)),
+}
+CASES = [*RELEASES] if IS_CONFIDENTIAL else [*RELEASES, "aged-systemd"]
 
 
 @pytest.fixture
-def old_python(tmp_path, monkeypatch):
-    if reason := find_release_unavailable_reason(COMMIT):
+def old_python(case, tmp_path, monkeypatch):
+    release = RELEASES[case]
+    if reason := find_release_unavailable_reason(release.commit):
         pytest.skip(reason)
-    python = unpack_previous_release(tmp_path, COMMIT, VERSION)
+    python = unpack_previous_release(tmp_path, release.commit, case)
     monkeypatch.chdir(tmp_path)  # or `python -m` would find this checkout
     render, fork_new = ProductionBank.render_settings, subprocess._fork_exec
 
     def render_old_settings(*args):
         settings = tomllib.loads(render(*args))
-        return format_toml({name: settings[name] for name in settings if name not in NEW_SETTINGS})
+        names = [name for name in settings if name not in release.unknown_settings]
+        return format_toml({name: settings[name] for name in names})
 
     def fork_exec(command, *args):
         return (server.fork_exec if command[0] == python else fork_new)(command, *args)
@@ -63,137 +88,205 @@ def old_python(tmp_path, monkeypatch):
 class Upgrade:
     """The operators' steps."""
 
-    def __init__(self, traffic: HubTraffic) -> None:
+    def __init__(self, traffic: HubTraffic, old_python: str) -> None:
         self.traffic, self.network, self.rng = traffic, traffic.network, random.Random(1)
-        self.bank = self.network.redundant_bank
+        self.old_python, self.redundant_bank = old_python, self.network.redundant_bank
         self.validators = list(self.network.consortium.node_owners.values())
         self.sanctions = Sanctions(traffic, self.rng)
-        for instance in self.bank.instances:
-            instance.python = self.bank.party.python
+        self.pending = PendingPayments(traffic, self.rng)
 
-    def pay(self, step: str, texts=("Invoice", "return")) -> None:
-        """Pay through every gateway, and wait for the final statuses, which the audit checks."""
-        print(step, flush=True)
+    def send_orders(self, banks: Sequence[ProductionBank], texts=("Invoice",)) -> list:
+        """Send payments through each gateway of these banks."""
         orders = []
-        for bank in self.network.banks:
+        for bank in banks:
             for port in bank.hub_ports:
                 batch = [self.traffic.generate_order(bank.bic, self.rng, text) for text in texts]
                 self.traffic.send_payments(batch, port)
                 orders += batch
+        return orders
+
+    def wait_until_final(self, step: str, orders: list) -> None:
+        """The audit checks which final status each payment got."""
+        print(step, flush=True)
         poll_wallets(lambda: not self.traffic.list_unfinished(orders), f"unfinished: {step}")
+
+    def pay(self, step: str, texts=("Invoice", "return")) -> None:
+        self.wait_until_final(step, self.send_orders(self.network.banks, texts))
 
     def pay_stopped_parties(self) -> None:
         self.sanctions.send_stopped_payments(is_instant=False)
         self.pay("stopped parties")
 
-    def upgrade_nodes(self) -> None:
-        for party in self.validators:
-            party.python = sys.executable
-            assert party.signal(party.name, signal.SIGTERM) == 0
-            party.start(party.name)
-            party.wait_ready(party.name)
-            self.pay(f"node of {party.name}", ["Invoice"])
-            party.run("node", "status", "--config", "node/node.toml")
-
-    def restart_instance(self, index: int, python: str) -> None:
-        instance = self.bank.instances[index]
-        instance.python = python
-        instance.restart()
-        self.pay(f"instance {instance.name} on {python}")
-
-    def check_mixed_bank(self) -> None:
-        """The upgraded machine runs the jobs, and nothing relies on what the other one lacks."""
-        bank = self.bank
-        poll_wallets(
-            lambda: {bank.find_lease_holder(name).python for name in LEASES} == {sys.executable},
-            "the previous release keeps a lease",
-        )
-        bank.edit_settings(lambda text: NEW_FEATURES + text)
-        with pytest.raises(ScriptError, match=r"(?s)four_eyes.*earlier release.*instant"):
-            bank.run("bank", "setup", "--yes")
-        bank.edit_settings(lambda text: text.removeprefix(NEW_FEATURES))
+    def prepare(self) -> None:
+        """Start the traffic, leave payments in every open state, and install this release."""
+        self.traffic.start(0.15, [kind for kind in MIX if kind != hub_audit.ACCEPTED])
+        self.pending.add()
         self.pay_stopped_parties()
+        for party in self.network.consortium.parties.values():
+            party.python = sys.executable
 
-    def upgrade_other_services(self) -> None:
-        self.network.bank_a.back_up()
-        self.network.bank_a.restart()  # its first service migrates
-        governor = self.network.central_bank
-        governor.signal(BOOKS, signal.SIGTERM)
-        governor.start(BOOKS)
-        governor.wait_ready(BOOKS)
-        self.pay("all services")
+    def restart_nodes(self, parties) -> None:
+        for party in parties:
+            assert party.signal(party.name, signal.SIGTERM) == 0
+        for party in parties:
+            party.start(party.name)
+        for party in parties:
+            party.wait_ready(party.name)
 
     def raise_level(self) -> None:
-        assert {party.fetch_status()["level"] for party in self.validators} == {OLD_LEVEL}
         (self.network.consortium.folder / "ready").mkdir()
         for party in self.validators:
             options = "--token-file=tokens/operator.jwt", f"--out=../ready/{party.name}.json"
             party.run("network", "level", "ready", "--latest", *options)
         self.network.consortium.govern("network", "level", "raise", "--latest", "--ready=../ready")
         for party in self.validators:
-            party.wait_for_level(NEW_LEVEL)
-        self.pay("new level")
+            party.wait_for_level(NEWEST)
 
-    def enable_new_features(self) -> None:
-        for bank in self.network.banks:
-            bank.edit_settings(lambda text: NEW_FEATURES + text)
-        self.network.bank_a.apply_settings(self.network.bank_a.staff["ben"])
-        self.bank.run_setup(self.bank.staff["ben"])
-        for instance in self.bank.instances:
-            instance.supervisor.stop(timeout_s=START_S_MAX)
+    def show_plan(self, bank: ProductionBank) -> None:
+        result = bank.query("bank", "setup", "--yes", exit_code=UNCONFIRMED)
+        assert result["status"] == "awaiting_confirmation"
+        assert result["upgrade"]["hub_changes"]
+
+    def confirm(self, bank: ProductionBank) -> None:
+        bank.run_setup(bank.staff["ben"], "--hub-certified")
+
+    def stop_services(self, bank: ProductionBank) -> None:
+        if bank is self.redundant_bank:
+            supervisors = [instance.supervisor for instance in bank.instances]
+        else:
+            supervisors = [bank.party.running[SERVICES]]
+        for supervisor in supervisors:
+            supervisor.process.send_signal(signal.SIGTERM)
+        for supervisor in supervisors:
+            supervisor.process.wait(START_S_MAX)
+
+    def start_services(self, bank: ProductionBank) -> None:
+        if bank is not self.redundant_bank:
+            bank.start()
+            return
+        for instance in bank.instances:
             shutil.rmtree(instance.disk)  # it gets a new copy of the bank's folder
             instance.start()
-            instance.wait_until_ready()
-        self.pay("new features")
 
-        def settles_instantly() -> bool:
-            self.pay("instant payments", [hub_audit.ACCEPTED])
-            return "ACSC" in self.traffic.count_instant_statuses()
-
-        poll_wallets(settles_instantly, "every instant payment timed out")
-
-
-def upgrade_instances(folder: Path, old_python: str) -> None:
-    with run_hubs(folder, 1, IS_CONFIDENTIAL, 86_400, old_python) as traffic:
-        upgrade = Upgrade(traffic)
-        bank, sanctions = upgrade.bank, upgrade.sanctions
-        traffic.start(0.15, [kind for kind in MIX if kind != hub_audit.ACCEPTED])
-        pending = PendingPayments(traffic, upgrade.rng)
-        pending.add()
-        upgrade.pay_stopped_parties()
-
-        upgrade.upgrade_nodes()
-        for party in traffic.network.consortium.parties.values():
-            party.python = sys.executable
+    def plan_beside_old_services(self, bank: ProductionBank) -> None:
+        self.show_plan(bank)
         bank.back_up()
-        bank.run("books", "migrate", "--config", "books/books.toml")
-        upgrade.pay("new schema")
-        upgrade.restart_instance(0, sys.executable)
-        upgrade.check_mixed_bank()
-        upgrade.restart_instance(0, old_python)  # a rollback
-        upgrade.restart_instance(1, sys.executable)
-        customer = bank.hub.new_customer("Frieda Kaltbrunn")
-        assert not sanctions.freeze(customer)
-        upgrade.restart_instance(0, sys.executable)
+        with pytest.raises(ScriptError, match=r"earlier\s+release\s+is\s+using"):
+            self.confirm(bank)
+        self.pay(f"plan of {bank.name}", ["Invoice"])
+
+    def upgrade_bank(self, bank: ProductionBank) -> None:
+        """Stop, migrate and start the services, and print how long the bank could not pay."""
+        start_s = time.monotonic()
+        self.stop_services(bank)
+        stopped_s, orders = time.monotonic(), self.send_orders([bank])  # the hub resends these
+        self.confirm(bank)
+        confirmed_s = time.monotonic()
+        self.start_services(bank)
+        self.wait_until_final(f"services of {bank.name}", orders)
+        end_s = time.monotonic()
+        print(
+            f"pause of {bank.name} on {'PostgreSQL' if bank is self.redundant_bank else 'SQLite'}: "
+            f"{end_s - start_s:.1f} s (stop {stopped_s - start_s:.1f} s, bank setup "
+            f"{confirmed_s - stopped_s:.1f} s, start and first payment {end_s - confirmed_s:.1f} s)"
+        )
+        bank.wait_until_ready()
+
+    def start_governors_books(self) -> None:
+        governor = self.network.central_bank
+        governor.start(BOOKS)
+        governor.wait_ready(BOOKS)
+
+    def check_old_release_is_refused(self) -> None:
+        for bank in self.network.banks:
+            with pytest.raises(ScriptError, match=r"(newer|later)\s+release"):
+                run_release_command(
+                    self.old_python, "books", "migrate", f"--config={bank.books_config}"
+                )
+
+    def finish(self) -> None:
+        """End the old open payments, use the new release's controls, and audit every payment."""
+        traffic, sanctions = self.traffic, self.sanctions
+        self.pay("all services")
+        self.check_old_release_is_refused()
+        customer = self.redundant_bank.hub.new_customer("Frieda Kaltbrunn")
         poll_wallets(lambda: sanctions.freeze(customer), "the freeze is not in force")
         sanctions.frozen.append(customer)
-        upgrade.pay_stopped_parties()
+        self.pay_stopped_parties()
+        self.pending.finish()
 
-        upgrade.upgrade_other_services()
-        upgrade.raise_level()
-        pending.finish()
+        def settles_instantly() -> bool:
+            pair = self.network.bank_a, self.redundant_bank
+            self.wait_until_final("instant payments", self.send_orders(pair, [hub_audit.ACCEPTED]))
+            return "ACSC" in traffic.count_instant_statuses()
+
+        poll_wallets(settles_instantly, "every instant payment timed out")
         poll_wallets(sanctions.review_hits, "a stopped payment has no final status")
         assert traffic.finish(sanctions.review_hits) == []
-        upgrade.enable_new_features()
-        assert traffic.finish(sanctions.review_hits) == []
         print(f"{len(traffic.records.orders)} payments and returns")
+
+
+def upgrade_one_at_a_time(folder: Path, old_python: str) -> None:
+    with run_hubs(folder, 1, IS_CONFIDENTIAL, 86_400, old_python, has_third_bank=True) as traffic:
+        upgrade = Upgrade(traffic, old_python)
+        upgrade.prepare()
+        for party in upgrade.validators:
+            upgrade.restart_nodes([party])
+            upgrade.pay(f"node of {party.name}", ["Invoice"])
+            party.run("node", "status", "--config", "node/node.toml")
+        bank_a, bank_b, bank_c = traffic.network.banks
+        for bank in bank_a, bank_b, bank_c:
+            upgrade.plan_beside_old_services(bank)
+        upgrade.upgrade_bank(bank_b)
+
+        upgrade.stop_services(bank_c)
+        upgrade.wait_until_final("without bank-c", upgrade.send_orders([bank_a, bank_b]))
+        upgrade.confirm(bank_c)
+        upgrade.start_services(bank_c)
+        bank_c.wait_until_ready()
+
+        upgrade.upgrade_bank(bank_a)
+        traffic.network.central_bank.signal(BOOKS, signal.SIGTERM)
+        upgrade.start_governors_books()
+        upgrade.finish()
+
+
+def upgrade_all_at_once(folder: Path, old_python: str, release: Release) -> None:
+    with run_hubs(folder, 1, IS_CONFIDENTIAL, 86_400, old_python) as traffic:
+        upgrade, banks = Upgrade(traffic, old_python), traffic.network.banks
+        upgrade.prepare()
+        for bank in banks:
+            bank.back_up()
+            upgrade.stop_services(bank)
+        traffic.network.central_bank.signal(BOOKS, signal.SIGTERM)
+        upgrade.restart_nodes(upgrade.validators)
+        assert {party.fetch_status()["level"] for party in upgrade.validators} == {release.level}
+        with pytest.raises(ScriptError, match=r"network\s+level\s+raise"):
+            upgrade.confirm(banks[0])
+        upgrade.raise_level()
+        for bank in banks:
+            if "instant" in release.unknown_settings:
+                bank.edit_settings(lambda text: f"instant = true\n{text}")
+            upgrade.show_plan(bank)
+            upgrade.confirm(bank)
+        for bank in banks:
+            upgrade.start_services(bank)
+        upgrade.start_governors_books()
+        for bank in banks:
+            bank.wait_until_ready()
+        upgrade.finish()
+        for bank in banks if release.level == 9 else ():  # 0.5.0 stored its history as a snapshot
+            logs = "".join(map(Path.read_text, bank.folder.glob("run/**/fraud.log")))
+            assert "importing the payment history" in logs
 
 
 @pytest.mark.skipif("TALLYSTICK_SERVICES" not in os.environ, reason="requires real servers")
 @pytest.mark.timeout(3_600)
 @pytest.mark.parametrize("case", CASES)
 def test_payments_settle_once_through_a_rolling_upgrade(case, tmp_path, request):
-    if case == "instances":
-        upgrade_instances(tmp_path, request.getfixturevalue("old_python"))
+    if case == PREVIOUS_VERSION:
+        upgrade_one_at_a_time(tmp_path, request.getfixturevalue("old_python"))
+    elif case in RELEASES:
+        upgrade_all_at_once(tmp_path, request.getfixturevalue("old_python"), RELEASES[case])
     else:
         upgrade_aged_network(tmp_path)

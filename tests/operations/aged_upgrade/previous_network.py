@@ -23,7 +23,6 @@ from tallystick import LocalSigner
 from tests.e2e.deployment.booted_system import BootedSystem, boot_system
 from tests.e2e.deployment.container_engine import BASE, IMAGE, open_engine
 
-COMMIT, VERSION, OLD_LEVEL = "c512541", "0.5.0", 9
 OLD_IMAGE = "localhost/tallystick-previous"
 OLD_VENV, NEW_VENV = "/opt/tallystick", "/opt/tallystick-new"
 HOME, PROGRAMS = "/var/lib/tallystick", "/srv/programs"
@@ -52,6 +51,7 @@ fraud_listen = "127.0.0.1:{prefix}4"
 exchange = "../exchange"
 banks = ["{other}"]
 four_eyes = true
+safe_refunds = true
 payment_id = "uetr"
 [[asset]]
 code = "EUR"
@@ -96,9 +96,9 @@ class Size(NamedTuple):
 @contextmanager
 def boot_machine(folder: Path) -> Iterator[BootedSystem]:
     """Yield a machine that has both releases, with the previous one on the `PATH`."""
-    if reason := find_release_unavailable_reason(COMMIT):
+    if reason := find_release_unavailable_reason():
         pytest.skip(reason)
-    unpack_previous_release(folder, COMMIT, VERSION)
+    unpack_previous_release(folder)
     source = folder / "earlier"
     with open_engine() as engine:
         engine.build(OLD_IMAGE, source, f"--build-arg=BASE={BASE}")
@@ -232,8 +232,8 @@ def generate_customers(bank: str, count: int) -> list[Customer]:
 
 
 def import_customers(network: Network, bank: str, customers: list[Customer]) -> None:
-    """Add customers of the payment hub to the bank's directory. Release 0.5.0 can need longer for
-    a file than its command waits, so the command is repeated.
+    """Add customers of the payment hub to the bank's directory. On a busy machine, a file can
+    take longer than the command waits, so the command is repeated.
     """
     account = network.read_settlement_account(bank)
 

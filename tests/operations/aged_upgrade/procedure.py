@@ -1,6 +1,5 @@
 """Follows docs/operations/upgrade.md under systemd, and prints each step's longest pause."""
 
-import json
 import re
 import time
 from collections.abc import Iterator
@@ -10,15 +9,12 @@ from pathlib import Path
 
 from localnet.hub_messages import Order, render_transfer
 from localnet.waiting import wait_until
-from tallystick.contracts.protocol_levels import NEWEST
 from tests.operations.aged_upgrade import previous_network
 from tests.operations.aged_upgrade.previous_network import (
     BICS,
-    GOVERNOR,
     HOME,
     LISTED_NAMES,
     NEW_VENV,
-    OLD_LEVEL,
     OLD_VENV,
     PARTIES,
     STAFF,
@@ -104,47 +100,24 @@ class AgedUpgrade:
                 self.network.wait_for_node(party)
 
     def upgrade_services(self, bank: str) -> None:
-        run, migrate = self.network.run, f"books migrate --config {bank}/books/books.toml"
+        run, units = self.network.run, f"tallystick-{bank}-{{{','.join(SERVICES)}}}"
+        with self.measure(f"{bank}: plan"):
+            plan = run(f"tallystick bank setup {bank} || test $? = 3")
+            assert "--hub-certified" in plan
         with self.measure(f"{bank}: bank backup"):
             run(f"tallystick bank backup {bank} --to /srv/{bank} --keys-to /mnt/{bank} --keep 7")
-        with self.measure(f"{bank}: books migrate"):
-            print(run(f"tallystick {migrate}"))
-        with self.measure(f"{bank}: restart"):
+        with self.measure(f"{bank}: stop, migrate, start"):
+            run(f"systemctl stop {units}")
+            print(run(f"tallystick bank setup {bank} --hub-certified --yes"))
             run(f"tallystick bank install {HOME}/{bank}")
-            run(f"systemctl restart tallystick-{bank}-{{{','.join(SERVICES)}}}")
+            run(f"systemctl start {units}")
             self.network.wait_for_services(bank)
-        with self.measure(f"{bank}: bank setup"):
-            print(run(f"tallystick bank setup {bank} --yes"))
-        with self.measure(f"{bank}: books migrate again"):
-            assert self.network.query(migrate)["complete"]
 
     def upgrade_wallets(self) -> None:
         with self.measure("wallets"):
             for party in WALLET_PARTIES:
                 self.traffic.stop_wallet(party)
                 self.traffic.start_wallet(party, NEW_VENV)
-
-    def raise_level(self) -> None:
-        assert self.fetch_levels() == {OLD_LEVEL}
-        with self.measure("protocol level"):
-            self.network.run("mkdir ready")
-            for party in PARTIES:
-                level, options = "tallystick network level", f"--network {party}"
-                # It exits with 1, because it remembers the clients from before their upgrade.
-                print(self.network.run(f"{level} clients {options} --as {party} || test $? = 1"))
-                self.network.run(
-                    f"{level} ready --latest {options} --token-file {party}/tokens/operator.jwt "
-                    f"--out ready/{party}.json"
-                )
-            self.network.run(
-                "tallystick network level raise --latest --ready ready/ "
-                f"--network {GOVERNOR} --as {GOVERNOR}"
-            )
-        wait_until(lambda: self.fetch_levels() == {NEWEST}, "a node is at the old level")
-
-    def fetch_levels(self) -> set[int]:
-        commands = (f"network level show --network {party} --as {party}" for party in PARTIES)
-        return {self.network.query(command)["level"] for command in commands}
 
     def check_units(self) -> None:
         """Each server has one unit, which runs the new release and has never crashed."""
@@ -179,14 +152,6 @@ class AgedUpgrade:
         ]
         self.traffic.wait_until_settled([hub.send(self.customer, self.cleared_party, "8.00")])
 
-    def check_fraud_history(self) -> None:
-        """Each fraud service has imported the history of the debtors of the old payments."""
-        for bank, hub in self.traffic.hubs.items():
-            log = self.network.run(f"journalctl -o cat -u tallystick-{bank}-fraud")
-            (line,) = re.findall(r".*importing the payment history.*", log)
-            debtors = {order.debtor for order in hub.orders[: self.size.payments // 2]}
-            assert json.loads(line)["parties"] >= len(debtors)
-
     def check_banks(self) -> None:
         for bank in BICS:
             print(self.network.run(f"tallystick bank check {bank} || test $? = 3"))
@@ -207,7 +172,6 @@ def upgrade_under_traffic(upgrade: AgedUpgrade) -> None:
         for bank in BICS:
             upgrade.upgrade_services(bank)
         upgrade.upgrade_wallets()
-        upgrade.raise_level()
         upgrade.measure_baseline("after the upgrade")
     for party in WALLET_PARTIES:
         traffic.stop_wallet(party)
@@ -228,7 +192,6 @@ def upgrade_aged_network(folder: Path) -> None:
         upgrade_under_traffic(upgrade)
 
         upgrade.check_old_data()
-        upgrade.check_fraud_history()
         upgrade.clear_hit(held_order)
         upgrade.clear_hit(upgrade.send_listed_payment())
         upgrade.traffic.audit_payments()
