@@ -32,11 +32,9 @@ class SettlementAccountReader:
             token = (await asyncio.to_thread(self.token_file.read_text)).strip()
             async with Wallet(reload_network(self.network), token=token) as wallet:
                 for bank in sorted(banks):
-                    account = await fetch_settlement_account(
+                    accounts[bank] = await fetch_settlement_account(
                         wallet.endpoints, wallet.checker, bank, TIMEOUT_S
                     )
-                    if account is not None:
-                        accounts[bank] = account
         except (WalletError, OSError) as error:
             cause = error.message if isinstance(error, WalletError) else error.strerror
             raise Refused(

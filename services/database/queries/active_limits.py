@@ -102,9 +102,8 @@ def list_asset_codes(snapshot: ReadSnapshot, viewer: Viewer | None = None) -> tu
     return tuple(sorted({*(asset.code for asset in snapshot.genesis.assets), *added_codes}))
 
 
-def get_protocol_level(snapshot: ReadSnapshot, viewer: Viewer | None = None) -> int:
+def get_protocol_level(snapshot: ReadSnapshot) -> int:
     """Return the protocol level to which the network was last upgraded."""
-    del viewer
     return (
         snapshot.connection.scalar(select(func.max(snapshot.tables.controls.upgrades.c.level))) or 1
     )

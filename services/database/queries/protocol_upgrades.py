@@ -4,15 +4,8 @@ from collections.abc import Callable
 
 from sqlalchemy import Connection, func, select
 
-from tallystick.contracts.protocol_levels import LEVELS, NEWEST, Level
-from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.contracts.protocol_levels import LEVELS, Level
 from tallystick.services.database.tables.ledger import Tables
-
-
-def read_level(snapshot: ReadSnapshot) -> Level:
-    """Return the definition of the latest protocol level that the books have indexed."""
-    number = snapshot.connection.scalar(select(func.max(snapshot.tables.controls.upgrades.c.level)))
-    return LEVELS[min(number or 1, NEWEST)]
 
 
 def find_binding_orders_position(connection: Connection, tables: Tables) -> int | None:

@@ -119,10 +119,10 @@ def test_gateway_works_on_shard_restored_from_full_backup(
 
         async def send_through_gateway(bank: str) -> list[str]:
             async with run_gateway(network.gateways[bank].folder, books=config) as gateway:
-                statuses = await gateway.answers(*map(build_message, uetrs))
-                return statuses + await gateway.resolve(uetrs[0], is_paid=True)
+                assert await gateway.answers(*map(build_message, uetrs)) == ["ACSC", "PDNG"]
+                return await gateway.resolve(uetrs[0], is_paid=True)
 
-        assert asyncio.run(send_through_gateway("bank-a")) == ["ACSC", "PDNG", "ACSC"]
+        assert asyncio.run(send_through_gateway("bank-a")) == ["ACSC"]
         assert asyncio.run(fetch_payee_balance(network)) == 2_00
         with network.gateways["bank-a"].open_wallet() as payer:
             payer.balance(confirmed=True)  # makes `history` wait for the latest block

@@ -337,9 +337,6 @@ def investigate(site: Site) -> None:
         user.open(case, "case_file")
         user.sees("Dorian Velkasz")
         assert user.download(f"{case}/export")
-        user.tab.locator("form:has([value=clear_hit]) [name=text]").fill("Another birth date.")
-        user.press("Clear", "blocked_amounts")
-        user.press("Release the amount", "control_sign")
         user.open("/cases", "cases")
         assert user.download(user.find_link("/case-exports/"))
         user.fill(**{"new-account": bank.scenario.second.account.hex(), "new-reason": "A tip."})
@@ -366,6 +363,12 @@ def sign_screening_decisions(site: Site) -> None:
         user.choose_keystore(ANNA)
         user.press("Sign and submit", "case_file")
         user.sees("has approved clearing")
+    with site.visit_with_token(token, BEN) as user:
+        user.open(case, "case_file")
+        user.tab.locator("form:has([value=clear_hit]) [name=text]").fill("I agree.")
+        user.press("Clear", "screening_sign")
+        user.press("Sign and submit", "blocked_amounts")
+        user.press("Release the amount", "control_sign")
     bank.hit(bank.customer(), "Tovar Mirelnik", 42_00)
     for person, button in (ANNA, "Review selected"), (BEN, "Review this batch"):
         with site.visit_with_token(token, person) as user:

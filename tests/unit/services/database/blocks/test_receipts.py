@@ -73,20 +73,20 @@ async def test_blocks_sharing_one_certificate_have_valid_receipts(tmp_path: Path
             link,
             ledger.execute(link, fake_ledger.now_ms, ledger.members.ids[0], bodies).link,
         )
-    ledger.finalize_up_to(fake_ledger._make_certificate(link, parent, 4))
+    ledger.finalize_up_to(fake_ledger._make_certificate(link, parent, 13))
     ledger.store.write([ledger.rows.drain()])  # type: ignore[attr-defined]
     assert {
-        block.certificate.height for height in (2, 3, 4) if (block := ledger.block(height))
-    } == {4}
+        block.certificate.height for height in (11, 12, 13) if (block := ledger.block(height))
+    } == {13}
 
     database = SqliteDatabase(tmp_path / "books.sqlite")
     await database.write(initialize_books, fake_ledger.genesis)
-    checker = BlockRangeVerifier(fake_ledger.genesis, 1, fake_ledger.blocks[0].link)
+    checker = BlockRangeVerifier(fake_ledger.genesis, 10, fake_ledger.blocks[-1].link)
     await database.write(
         store_ranges,
-        [checker.verify_next_range(data) for data in iter_encoded_ranges(fake_ledger, 2)],
+        [checker.verify_next_range(data) for data in iter_encoded_ranges(fake_ledger, 11)],
     )
-    for height in (2, 3, 4):
+    for height in (11, 12, 13):
         receipt = await database.read(build_receipt_at, LedgerPosition(height, 0))
         assert Verifier(fake_ledger.genesis).receipt(receipt).ok
     await database.close()

@@ -30,7 +30,7 @@ from tallystick.services.database.queries.statements import (
 )
 from tallystick.services.database.view_models import Line
 from tallystick.services.database.visibility import Viewer
-from tests.books.ledgers import ALDER, BIRCH, FakeLedger, build_random_ledger
+from tests.books.ledgers import ALDER, BIRCH, UPGRADE_BLOCKS, FakeLedger, build_random_ledger
 from tests.books.populated_books import RunQuery
 
 SUPERVISOR = Viewer("supervisor", everything=True)
@@ -326,7 +326,7 @@ def test_balance_chart_keeps_opening_closing_and_lowest_values(
 ) -> None:
     account = accounts_by_activity()[0]
     begin, end = (
-        fake_ledger().blocks[15].header.time_ms,
+        fake_ledger().blocks[UPGRADE_BLOCKS + 15].header.time_ms,
         fake_ledger().blocks[-1].header.time_ms + 1,
     )
     usd_entries = [

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, field
 
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.services.books.sync.alerts import BooksAlertKind, raise_alert, resolve_alert
 from tallystick.services.books.sync.node_monitor import NodeMonitor
 from tallystick.services.database.queries.network_status import (
@@ -103,6 +104,9 @@ class FakeNodes:
             (),
             halted,
             True,
+            release="test",
+            level=NEWEST,
+            level_newest=NEWEST,
         )
 
 

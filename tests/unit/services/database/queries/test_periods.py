@@ -12,7 +12,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.database.queries.periods import find_height_at, parse_named_period
 from tallystick.services.database.queries.statements import fetch_statement_totals
 from tallystick.services.database.visibility import Viewer
-from tests.books.ledgers import ALDER, FakeLedger
+from tests.books.ledgers import ALDER, UPGRADE_BLOCKS, FakeLedger
 from tests.books.populated_books import RunQuery
 
 ZURICH, NEPAL = ZoneInfo("Europe/Zurich"), ZoneInfo("Asia/Kathmandu")
@@ -34,7 +34,7 @@ MOMENTS = (
 
 @cache
 def fake_ledger() -> FakeLedger:
-    """Return a ledger with one block at each of `MOMENTS`, in Zurich time."""
+    """Return a ledger with blocks 10 to 14 at `MOMENTS`, in Zurich time."""
     scenario, (first_moment, *later_moments) = FakeLedger(), MOMENTS
     scenario.now_ms = parse_local_ms(first_moment, ZURICH) - 500
     alice = scenario.open(ALDER)
@@ -45,7 +45,7 @@ def fake_ledger() -> FakeLedger:
 
 
 def test_day_begins_at_midnight_in_given_zone(ask: RunQuery) -> None:
-    assert [block.header.time_ms for block in fake_ledger().blocks] == [
+    assert [block.header.time_ms for block in fake_ledger().blocks[UPGRADE_BLOCKS:]] == [
         parse_local_ms(moment, ZURICH) for moment in MOMENTS
     ]
     heights = {}
@@ -53,25 +53,25 @@ def test_day_begins_at_midnight_in_given_zone(ask: RunQuery) -> None:
         period = ask(parse_named_period, day, ZURICH)
         heights[day] = period.first_height, period.last_height
     assert heights == {
-        "2026-03-28": (1, 1),
-        "2026-03-29": (2, 3),
-        "2026-03-30": (4, 4),
-        "2026-03-31": (5, 4),
-        "2026-04-01": (5, 5),
+        "2026-03-28": (10, 10),
+        "2026-03-29": (11, 12),
+        "2026-03-30": (13, 13),
+        "2026-03-31": (14, 13),
+        "2026-04-01": (14, 14),
     }
     short_day = ask(parse_named_period, "2026-03-29", ZURICH)
     assert short_day.end_ms - short_day.begin_ms == 23 * 3_600_000
-    assert ask(parse_named_period, "2026-03-29", NEPAL).last_height == 2
+    assert ask(parse_named_period, "2026-03-29", NEPAL).last_height == 11
 
 
 def test_consecutive_months_and_years_have_no_gap(ask: RunQuery) -> None:
     march, april, year = (
         ask(parse_named_period, text, ZURICH) for text in ("2026-03", "2026-04", "2026")
     )
-    assert (march.first_height, march.last_height) == (1, 4)
-    assert (april.first_height, april.last_height) == (5, 5)
+    assert (march.first_height, march.last_height) == (10, 13)
+    assert (april.first_height, april.last_height) == (14, 14)
     assert march.end_ms == april.begin_ms
-    assert (year.first_height, year.last_height) == (1, 5)
+    assert (year.first_height, year.last_height) == (1, 14)
 
 
 def test_day_without_blocks_has_statement(ask: RunQuery) -> None:
@@ -92,7 +92,7 @@ def test_height_at_time_returns_last_block_up_to_that_time(ask: RunQuery) -> Non
     assert [
         ask(find_height_at, time_ms)
         for time_ms in (0, second_block_ms - 1, second_block_ms, second_block_ms + 1, 2**52)
-    ] == [0, 1, 2, 2, 5]
+    ] == [0, 10, 11, 11, 14]
 
 
 @pytest.mark.parametrize(

@@ -72,21 +72,21 @@ def test_payment_is_found_by_payer_reference(ask: RunQuery, typed: str, index: i
             ask(history, viewer, holder.account, PaymentQuery(id=typed)),
             ask(list_entries, viewer, PaymentQuery(id=typed)),
         ):
-            assert [line.place for line in page.lines] == [LedgerPosition(4, index)]
+            assert [line.place for line in page.lines] == [LedgerPosition(13, index)]
 
 
 def test_lookup_by_account_and_id_finds_payment_that_consumed_id(ask: RunQuery) -> None:
     _, alice, bob = build_scenario()
     viewer = Viewer("a", participant=ALDER)
-    assert ask(get_payment, viewer, (alice.account, b"\x66" * 32)).place == LedgerPosition(4, 4)
-    assert ask(get_payment, viewer, (bob.account, b"\x66" * 32)).place == LedgerPosition(5, 2)
+    assert ask(get_payment, viewer, (alice.account, b"\x66" * 32)).place == LedgerPosition(13, 4)
+    assert ask(get_payment, viewer, (bob.account, b"\x66" * 32)).place == LedgerPosition(14, 2)
     attempt = ask(get_payment, viewer, (alice.account, b"\x55" * 32))
     assert attempt.reason is RejectReason.WRONG_KEYS
     lines = ask(list_payments, viewer, PaymentQuery(id="66" * 32)).lines
     assert [line.place for line in lines] == [
-        LedgerPosition(5, 2),
-        LedgerPosition(5, 0),
-        LedgerPosition(4, 4),
+        LedgerPosition(14, 2),
+        LedgerPosition(14, 0),
+        LedgerPosition(13, 4),
     ]
 
 
@@ -124,12 +124,12 @@ def test_bank_reference_is_visible_only_to_payer_side(populated_books: Populated
     for viewer in payer_viewers + other_viewers:
         expected_reference = "Rent for May" if viewer in payer_viewers else None
         assert (
-            populated_books.ask(get_payment, viewer, LedgerPosition(4, 2)).reference
+            populated_books.ask(get_payment, viewer, LedgerPosition(13, 2)).reference
             == expected_reference
         )
         lines = populated_books.ask(list_payments, viewer, PaymentQuery(id="rent  for MAY")).lines
         assert [line.place for line in lines] == (
-            [LedgerPosition(4, 2)] if viewer in payer_viewers else []
+            [LedgerPosition(13, 2)] if viewer in payer_viewers else []
         )
         assert {
             line.reference
