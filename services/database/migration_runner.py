@@ -62,8 +62,8 @@ def has_pending_migrations(connection: Connection) -> bool:
 def require_stopped_services(connection: Connection) -> None:
     """Raise `OperationalError` if an earlier release uses this database, which is not migrated.
 
-    SQLite has no sessions to inspect. A service of this release takes a lease only after the
-    migration, so any lease there belongs to an earlier one.
+    SQLite has no sessions to inspect, so any lease counts. The books and fraud services of this
+    release take theirs only after the migration.
     """
     is_postgres = connection.dialect.name == "postgresql"
     if is_earlier_release_connected(connection) if is_postgres else is_any_lease_in_use(connection):

@@ -7,7 +7,7 @@
 
 A writer names its topics with `announce` or `change_rows`. They are published after its commit:
 with NOTIFY on PostgreSQL, and in a small file alongside a SQLite database. They are only hints. A
-crash can lose one, and earlier releases send none, so every wait has a timeout.
+crash can lose one, so every wait has a timeout.
 """
 
 import asyncio

@@ -21,10 +21,7 @@ from tallystick.services.books.statements.historical_proofs import jobs
 from tallystick.services.books.sync import progress
 from tallystick.services.database import node_status
 from tallystick.services.database.generations.sql_views import create_views
-from tallystick.services.database.migration_runner import (
-    has_pending_migrations,
-    migrate,
-)
+from tallystick.services.database.migration_runner import has_pending_migrations, migrate
 from tallystick.services.database.shard import load_shard, record_shard
 from tallystick.services.database.tables.ledger import FORMAT, define_generation_tables
 from tallystick.services.database.tables.permanent import GENERATIONS, PERMANENT_METADATA

@@ -64,9 +64,7 @@ from tallystick.services.database.blocks.block_ranges import (
 )
 from tallystick.services.database.blocks.certified_block import VerifiedRange
 from tallystick.services.database.generations.store_initialization import initialize_store
-from tallystick.services.database.generations.table_generations import (
-    read_generation_state,
-)
+from tallystick.services.database.generations.table_generations import read_generation_state
 from tallystick.services.database.migration_runner import check_migration_allowed
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.shard import record_or_check_shard

@@ -158,8 +158,7 @@ A message that must be screened before it is delivered has its `commitment`, and
 only when a hit holds it back. The gateway delivers it if it `is_clear` and `lists` is the digest of
 the current lists, and deletes the row in the same transaction.
 
-With lost names, `bank` is stored as `~bank` until a hit holds the message back. That hides the row
-from a fraud service of release 0.4.0, which would find it clear.
+With lost names, `bank` is stored as `~bank` until a hit holds the message back.
 """
 Index("screening_requests_due", REQUESTS.c.is_screened, REQUESTS.c.until_ms)
 Index("screening_requests_commitment", REQUESTS.c.commitment)

@@ -92,7 +92,7 @@ def _encrypt_all_rows(
         if vault is None:
             raise OperationalError(
                 "cannot encrypt the existing references, notes and webhooks: the key database is "
-                "not open"
+                "not open; run `tallystick books migrate`"
             )
         if not after:
             pair_with_key_database(connection, vault)

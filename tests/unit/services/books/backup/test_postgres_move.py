@@ -89,7 +89,6 @@ def test_interrupted_move_completes_and_never_leaves_two_writable_copies(
     payment_count = bank.run(read_data)
     with closing(sqlite3.connect(bank.file)) as store, store:
         store.execute("insert into sqlite_sequence values ('compliance_alerts', 41)")
-    required = bank.run(lambda connection, _: set(connection.scalars(select(REQUIRED_REVISIONS))))
     late_process = sqlite3.connect(bank.file)  # it takes its first lock after the move
     for step in (
         (postgres_move, "forbid_writes", 2),
@@ -105,11 +104,8 @@ def test_interrupted_move_completes_and_never_leaves_two_writable_copies(
     bank.move()
 
     assert bank.run(read_data) == payment_count > 0
-    assert (
-        bank.run(lambda connection, _: set(connection.scalars(select(REQUIRED_REVISIONS))))
-        == required
-        != set()
-    )
+    required = bank.run(lambda connection, _: connection.scalars(select(REQUIRED_REVISIONS)).all())
+    assert required == ["upgrade_confirmations"]
     next_alert = text("select nextval('compliance_alerts_number_seq')")
     assert bank.run(lambda connection, _: connection.scalar(next_alert)) == 42
     assert f'# ours\ndatabase = "{urls[0]}"' in (bank.folder / "bank.toml").read_text()
