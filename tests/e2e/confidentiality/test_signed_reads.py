@@ -221,7 +221,7 @@ async def test_live_read_queries_two_validators_and_saved_proof_queries_three(
         assert len(requests) == len(live.signatures) == 2
         assert not verify_record(live, net.file.genesis).ok
         requests.clear()
-        saved = await wallet.record("rules")
+        saved = await wallet.state_record("rules")
         assert len(requests) == len(saved.signatures) == 3
         assert verify_record(saved, net.file.genesis).ok
 
@@ -231,6 +231,7 @@ async def test_gateway_reads_its_role_and_calendar_from_two_validators(net, requ
     async with net.wallet("bank-a") as wallet:
         rules = NetworkRules(wallet, wallet.banks.find("bank-a").id)
         wallet.own_account = bytes(20)  # the role is not read for the bank's root account
+        await rules.refresh()
         assert await rules.calendar("USD") is not None
     for name in ("bank-role", "calendar"):
         assert sum(name in path for _, path in requests) == 2
@@ -258,10 +259,10 @@ async def test_read_succeeds_if_record_changes_between_requests(net, monkeypatch
 async def test_malicious_validator_is_identified_and_outvoted(net, node, monkeypatch, caplog):
     monkeypatch.setattr("tallystick.wallet.verification.cosigners.HEDGE_AFTER_S", 60)
     async with net.wallet("bank-a") as wallet:
-        truth = (await wallet.record("asset/USD")).value
+        truth = (await wallet.state_record("asset/USD")).value
     liar = falsify_values(net, node, monkeypatch)
     async with net.wallet("bank-a") as wallet:
-        assert (await wallet.record("asset/USD")).value == truth
+        assert (await wallet.state_record("asset/USD")).value == truth
         assert wallet.endpoints.ordered()[-1].name == liar
     accusations = [message for message in caplog.messages if "false statement" in message]
     assert accusations
@@ -273,7 +274,7 @@ async def test_cosigners_are_reached_directly_behind_a_load_balancer(net, reques
     balancer = Balancer("balancer", first.url, first.tls_key_hash, behind=net.file.endpoints)
     network = replace(net.file, balancers=(balancer,))
     async with Wallet.connect(network, net.signer("bank-a"), None, net.token("bank-a")) as wallet:
-        assert verify_record(await wallet.record("rules"), network.genesis).ok
+        assert verify_record(await wallet.state_record("rules"), network.genesis).ok
     cosigners = {name for name, path in requests if "at=" in path}
     assert len(cosigners - {"balancer"}) >= 2
     assert first.name not in cosigners

@@ -70,7 +70,7 @@ async def test_bank_that_hosts_scoring_account_cannot_read_fraud_scores(
     account = network.open_account("bank-a", key)
     async with network.wallet("central-bank") as governor:
         role = {"role": [{"role": "score", "holder": account.hex()}]}
-        assert isinstance(await governor.change(role), Settled)
+        assert isinstance(await governor.apply_change(role), Settled)
     async with network.wallet("bank-a", account, key) as service:
         score = await service.attest(digest, Subject.SCORE, 9_000)
     assert isinstance(score, Settled)

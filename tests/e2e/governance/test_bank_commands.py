@@ -12,8 +12,6 @@ import pytest
 from msgspec.structs import replace
 from typer.testing import CliRunner, Result
 
-from localnet.gateway import BICS, LocalGateway
-from localnet.network import LocalNetwork
 from tallystick import LocalSigner, Rejected, Settled
 from tallystick.__main__ import app
 from tallystick.network.proofs import bank_records
@@ -21,8 +19,8 @@ from tallystick.network.wire import json_codec
 from tallystick.network.wire.genesis import ParticipantEntry, genesis_hash
 from tallystick.network.wire.party_descriptor import KeySignature, PartyDescriptor
 from tallystick.testing import RunningNetwork
+from tests.e2e.gateway.gateway_network import run_gateway_network
 from tests.e2e.gateway.stepped_gateway import build_message, run_gateway
-from tests.networks import run_network
 
 GOVERNOR = "--as central-bank"
 
@@ -30,12 +28,11 @@ GOVERNOR = "--as central-bank"
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     folder = tmp_path_factory.mktemp("banks") / "network"
-    with run_network(folder, members=1) as network:
+    with run_gateway_network(folder) as network:
         network.start_books()
         for asset in ("USD", "EUR"):
             network.fund(network.account("bank-a"), "1000.00", asset)
         network.fund(network.account("bank-b"), "10.00")
-        LocalGateway(LocalNetwork(network.folder), "bank-a", passes=False).create_config()
         yield network
 
 
@@ -117,7 +114,6 @@ def test_bad_descriptor_is_refused_with_its_cause(
 async def test_payment_from_suspended_bank_reports_suspension(network: RunningNetwork) -> None:
     payee = network.account("bank-b")
     async with network.wallet("central-bank") as governor, network.wallet("bank-a") as bank:
-        await bank.books.payees.add([{"name": "B", "account": payee.hex(), "bic": BICS["bank-b"]}])
         suspension = await governor.suspend_bank("Bank-A", id="suspend")
         repeated = await governor.suspend_bank("bank-a", id="suspend")
         assert isinstance(suspension, Settled)

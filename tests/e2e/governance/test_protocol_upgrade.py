@@ -67,7 +67,7 @@ def test_features_are_refused_until_the_network_is_upgraded(tmp_path: Path) -> N
         network.blocking_wallet("central-bank") as governor,
     ):
         change = "change", str(limits), "--as", "central-bank", "--yes"
-        refusal = run_tallystick(network.folder, *change, exit_codes=(1, 2))
+        refusal = run_tallystick(network.folder, *change, exit_codes=(2,))
         assert describe_required_upgrade(1) in " ".join(refusal.stderr.split())
         for level in 1, NEWEST - 1:
             network.raise_level(level)

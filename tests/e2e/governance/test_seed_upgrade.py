@@ -70,9 +70,9 @@ def test_upgrade_warns_of_outdated_clients_by_subject(network: RunningNetwork) -
 
 def test_doctor_warns_until_bank_with_two_keys_replaces_its_seed(network: RunningNetwork) -> None:
     (early_finding,) = run_seed_checks("--as bank-b")
-    assert (early_finding["about"], early_finding["verdict"]) == (
+    assert (early_finding["about"], early_finding["severity"]) == (
         "root account seed of bank-b",
-        "look",
+        "warning",
     )
     assert (
         "network level raise --latest" in run_command_line("doctor --as bank-b", (0, 1, 3)).output
@@ -99,8 +99,8 @@ def test_doctor_warns_until_bank_with_two_keys_replaces_its_seed(network: Runnin
     assert Path("seed.json").stat().st_mode & 0o077 == 0
     run_command_line("approval send seed.json --as bank-b")
 
-    assert [finding["verdict"] for finding in run_seed_checks("--as bank-b")] == ["ok"]
-    assert [finding["verdict"] for finding in run_seed_checks("--as bank-a")] == ["look"]
+    assert [finding["severity"] for finding in run_seed_checks("--as bank-b")] == ["ok"]
+    assert [finding["severity"] for finding in run_seed_checks("--as bank-a")] == ["warning"]
     for options in ("--token-file tokens/operator.jwt", "--as nobody"):
         (unchecked_finding,) = run_seed_checks(options)
         assert unchecked_finding["says"].startswith("could not be checked")

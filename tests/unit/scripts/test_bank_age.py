@@ -23,9 +23,7 @@ from tallystick.services.compliance.cases.access_log_queries import verify_acces
 from tallystick.services.compliance.cases.filing import file_alerts
 from tallystick.services.compliance.cases.hit_decisions import load_case_hits
 from tallystick.services.compliance.cases.store import CaseKey
-from tallystick.services.compliance.screening.policy import Settings, Start
 from tallystick.services.compliance.screening.releases import build_clearance, is_permitted
-from tallystick.services.compliance.screening.signed_log import append_entry
 from tallystick.services.database.store import customer_payments
 from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.iso.store.customers import identify_customers
@@ -35,6 +33,7 @@ from tallystick.services.sql.connections import open_database
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.hub_customers import open_hub_bank
 from tests.books.ledgers import ALDER, BIRCH
+from tests.books.reviewers import REVIEWERS
 
 
 @pytest.fixture
@@ -76,11 +75,9 @@ async def test_gateway_reads_past_payments_and_finds_the_same_customers(bank):
 
 
 async def test_past_hits_have_valid_signatures_cases_and_log_entries(bank):
-    officers, query = {name: LocalSigner.generate() for name in "ab"}, bank.database.read
-    keys = {name: signer.key for name, signer in officers.items()}
-    await bank.database.write(append_entry, ALDER, Start(keys, Settings(True), {}, {}, b""))
+    query = bank.database.read
     for numbers in range(2), range(2, 3):
-        await add_cleared_hits(bank.books, ALDER, officers, numbers)
+        await add_cleared_hits(bank.books, ALDER, REVIEWERS, numbers)
     (hit,) = (await query(load_case_hits, bank.vault, CaseKey(ALDER, 3))).values()
     assert (hit.party.name, hit.state) == (build_person(FORMER_PEER, 2).name, "cleared")
     assert await query(is_permitted, ALDER, build_clearance(hit))

@@ -19,7 +19,7 @@ ACCOUNTS = 400
 
 
 def test_every_validator_has_same_certified_accounts(tmp_path: Path) -> None:
-    network = LocalNetwork.init(tmp_path / "network")
+    network = LocalNetwork.init_at_genesis(tmp_path / "network")
     prefill_ledgers(network, ACCOUNTS)
     genesis = genesis_from_json((network.folder / "genesis.json").read_bytes())
     roots = set()
