@@ -4,15 +4,12 @@ Both steps can be repeated. Neither runs `bank setup`, which would also undo the
 the ledger, or wait for their officers' signatures.
 """
 
-import asyncio
 from contextlib import AsyncExitStack
-from pathlib import Path
 
 from msgspec.structs import replace
 
 from tallystick.common.errors import require_present
 from tallystick.deploy.bank.layout import SETTINGS_FILE, BankFolder
-from tallystick.deploy.bank.services import NODE, list_services
 from tallystick.deploy.bank.setup_approval import SetupApproval
 from tallystick.deploy.bank.setup_run import SetupRun, open_setup
 from tallystick.deploy.founding.exchange import NETWORK_FILE, write_json
@@ -20,7 +17,7 @@ from tallystick.deploy.founding.party_folder import PartyFolder
 from tallystick.deploy.sandbox import founding
 from tallystick.deploy.sandbox.directory import publish_directory
 from tallystick.deploy.sandbox.founding import HOST
-from tallystick.deploy.sandbox.layout import CENTRAL_BANK, PARTIES, Sandbox, SandboxBank
+from tallystick.deploy.sandbox.layout import PARTIES, Sandbox, SandboxBank
 from tallystick.deploy.settings_edits import read_text_and_values
 from tallystick.deploy.site.files import edit_settings, read_network_documents
 from tallystick.services.iso.interbank.bank_file import read_bank_file
@@ -64,20 +61,12 @@ async def announce_gateways(sandbox: Sandbox) -> None:
     async with AsyncExitStack() as stack:
         setups = []
         for bank in sandbox.own, sandbox.other:
-            await _wait_for_node(bank.folder)
             setup = await stack.enter_async_context(open_setup(bank.folder, None, lambda _: None))
             await _publish_gateway(bank, setup)
             setups.append(setup)
-        await _wait_for_node(sandbox.folder / CENTRAL_BANK)
         await publish_directory(sandbox)
         for setup in setups:
             await setup.apply_changes(await setup.counterparties.plan_moves())
-
-
-async def _wait_for_node(folder: Path) -> None:
-    node = list_services(folder)[NODE]
-    while await asyncio.to_thread(node.fetch_problems) != []:  # noqa: ASYNC110  # another process
-        await asyncio.sleep(0.5)
 
 
 async def _publish_gateway(bank: SandboxBank, setup: SetupRun) -> None:

@@ -3,7 +3,7 @@
 import asyncio
 import json
 import secrets
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from itertools import product
 from pathlib import Path
 from typing import Final
@@ -26,7 +26,7 @@ from tallystick.deploy.founding.charter import CharterOptions
 from tallystick.deploy.founding.launch import Launch, Waiting
 from tallystick.deploy.founding.party_config import set_books_listed
 from tallystick.deploy.founding.party_creation import DescriptorRequest, describe_party
-from tallystick.deploy.founding.party_folder import PartyFolder, PartySettings
+from tallystick.deploy.founding.party_folder import KeySigner, PartyFolder, PartySettings
 from tallystick.deploy.founding.party_launch import ensure_founder_config
 from tallystick.deploy.local_network.network_init import TOKEN_DAYS
 from tallystick.deploy.sandbox import founding, trigger_values
@@ -121,14 +121,18 @@ async def set_up_banks(sandbox: Sandbox) -> None:
     """Set up both banks, one at a time, because Alembic's state is global to the process."""
     _write_settings(sandbox, sandbox.own, sandbox.other)
     _write_settings(sandbox, sandbox.other, sandbox.own)
-    await _set_up_bank(sandbox.own, "awaiting_banks")
-    await _set_up_bank(sandbox.other, "complete")
+    await set_up_bank(sandbox.own, "awaiting_banks")
+    await set_up_bank(sandbox.other, "complete")
     await publish_directory(sandbox)
-    await _set_up_bank(sandbox.own, "complete")  # the other bank's file now exists
+    await set_up_bank(sandbox.own, "complete")  # the other bank's file now exists
 
 
-async def _set_up_bank(bank: SandboxBank, expected_status: SetupStatus) -> None:
-    result = await reconcile_bank(bank.folder, SetupRequest(timeout_s=0), _ignore_report)
+async def set_up_bank(
+    bank: SandboxBank, expected_status: SetupStatus, signers: Sequence[KeySigner] = ()
+) -> None:
+    """Confirm any upgrade, because a sandbox is where a payment hub gets certified."""
+    request = SetupRequest(timeout_s=0, is_hub_certified=True)
+    result = await reconcile_bank(bank.folder, request, _ignore_report, lambda *_: signers)
     context = result.setup.context
     if result.status != expected_status or context.file.problems:
         details = " ".join([*context.file.problems, *context.warnings])
@@ -178,11 +182,11 @@ async def fund_accounts(sandbox: Sandbox) -> None:
     ) as issuer:
         for bank, asset in (own, "EUR"), (other, "EUR"), (other, "USD"):
             account = _read_role_account(bank, SETTLEMENT_ACCOUNT)
-            _require_settlement(
+            require_settlement(
                 await issuer.issue(account, BANK_BALANCE, asset, timeout_s=STEP_S_MAX)
             )
         for account, asset in product(customers.values(), founding.ASSETS):
-            _require_settlement(
+            require_settlement(
                 await issuer.issue(account, CUSTOMER_BALANCE, asset, timeout_s=STEP_S_MAX)
             )
     payees = [{"name": name, "account": account} for name, account in customers.items()]
@@ -201,9 +205,7 @@ async def _open_account(bank: SandboxBank, login: str) -> str:
     async with Wallet(
         bank.folder, signer, opener, read_token(bank.locate_token(ACCOUNT_OPENER))
     ) as wallet:
-        outcome = _require_settlement(
-            await wallet.open_account([key], tier=1, timeout_s=STEP_S_MAX)
-        )
+        outcome = require_settlement(await wallet.open_account([key], tier=1, timeout_s=STEP_S_MAX))
     account = require_present(outcome.opened, "no account was opened").hex()
     scopes = Scope.SUBMIT, Scope.READ_ACCOUNTS
     issued = issue_access_token(bank.folder, login, scopes, bank.name, TOKEN_DAYS, [account])
@@ -224,7 +226,7 @@ def _read_role_account(bank: SandboxBank, role: str) -> str:
     return read_opened_accounts(BankFolder(bank.folder).fraud_config)[role]
 
 
-def _require_settlement(outcome: Outcome) -> Settled:
+def require_settlement(outcome: Outcome) -> Settled:
     if not isinstance(outcome, Settled):
         raise OperationalError(f"a transaction that sets up the sandbox did not settle: {outcome}")
     return outcome

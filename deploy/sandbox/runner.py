@@ -13,12 +13,14 @@ from tallystick.common.child_processes import tallystick_command
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank.runner import BankRunner
 from tallystick.deploy.bank.service_process import ServiceProcess
+from tallystick.deploy.bank.services import NODE, list_services
 from tallystick.deploy.sandbox import port_change, provisioning
 from tallystick.deploy.sandbox.founding import HOST
 from tallystick.deploy.sandbox.funding import has_rtgs, run_funding
 from tallystick.deploy.sandbox.layout import PARTIES, PORT_COUNT, Sandbox
 from tallystick.deploy.sandbox.seed_data import seed_payments
 from tallystick.deploy.sandbox.simulated_hub import SimulatedHub
+from tallystick.deploy.sandbox.upgrade import upgrade_sandbox
 from tallystick.deploy.sandbox.web_proxy import serve_pages
 from tallystick.node.storage.folder_lock import IN_USE, FolderInUse, FolderLock
 from tallystick.wallet.errors import WalletError
@@ -97,10 +99,7 @@ class SandboxRunner:
     async def _start(self) -> None:
         sandbox = self._sandbox
         if sandbox.is_complete:
-            if sandbox.is_moving:
-                await self._start_nodes_on_new_ports()
-            else:
-                self._start_nodes()
+            await self._resume_network()
             await self._start_banks()
             return
         self._report("Founding a network and setting up two banks…")
@@ -116,19 +115,30 @@ class SandboxRunner:
         sandbox.is_complete = True
         sandbox.save()
 
-    async def _start_nodes_on_new_ports(self) -> None:
+    async def _resume_network(self) -> None:
+        """Start an existing sandbox's nodes, and bring it to this release and to its new ports."""
         sandbox = self._sandbox
-        self._report(f"Moving to the ports from {sandbox.base_port}…")
-        port_change.write_ports(sandbox)
+        if sandbox.is_moving:
+            self._report(f"Moving to the ports from {sandbox.base_port}…")
+            port_change.write_ports(sandbox)
         self._start_nodes()
         try:
             async with asyncio.timeout(START_S_MAX):
-                await port_change.announce_gateways(sandbox)
+                await self._wait_for_nodes()
+                await upgrade_sandbox(sandbox, self._report)
+                if sandbox.is_moving:
+                    await port_change.announce_gateways(sandbox)
         except (TimeoutError, WalletError) as error:
             logs = sandbox.folder / "*/node/node.log"
             raise OperationalError(f"the nodes are not ready; see {logs}, and retry") from error
         sandbox.is_moving = False
         sandbox.save()
+
+    async def _wait_for_nodes(self) -> None:
+        for party in PARTIES:
+            node = list_services(self._sandbox.folder / party)[NODE]
+            while await asyncio.to_thread(node.fetch_problems) != []:  # noqa: ASYNC110  # no event
+                await asyncio.sleep(0.25)
 
     def _start_nodes(self) -> None:
         for party in PARTIES:

@@ -34,13 +34,13 @@ class SandboxProcess:
         self.parties = [SandboxParty(home / "sandbox" / name) for name in PARTIES]
         self.output = ""
 
-    def start(self, *options):
+    def start(self, *options, program=None):
         """Start the sandbox in `home`, and wait until it has printed its links."""
         # A user's own settings must not reach the set-up commands.
         variables = {"TALLYSTICK_NETWORK": "another-network"}
         with (self.home / "sandbox.log").open("w") as log:
             self.process = subprocess.Popen(
-                tallystick_command("sandbox", "--allow-host=localhost", *options),
+                [*(program or tallystick_command()), "sandbox", "--allow-host=localhost", *options],
                 cwd=self.home,
                 env=os.environ | variables,
                 stdout=subprocess.PIPE,
@@ -50,10 +50,13 @@ class SandboxProcess:
         self.output = ""
         while "Ctrl-C" not in self.output:
             line = self.process.stdout.readline()
-            assert line, (self.home / "sandbox.log").read_text()
+            assert line, self.read_log()
             self.output += line
         for party in self.parties:
             track_network(party)
+
+    def read_log(self):
+        return (self.home / "sandbox.log").read_text()
 
     def stop(self):
         for party in self.parties:
@@ -63,7 +66,7 @@ class SandboxProcess:
             self.process.communicate(timeout=TIMEOUT_S)
         finally:
             self.process.kill()
-        log = (self.home / "sandbox.log").read_text()
+        log = self.read_log()
         assert self.process.returncode == 0, log
         assert "Traceback" not in log
 
