@@ -78,9 +78,11 @@ def install(
     from tallystick.deploy.bank.instances import select_instance
     from tallystick.deploy.bank.services import find_bank_folder
     from tallystick.deploy.bank.units import build_units, check_not_running
+    from tallystick.deploy.bank.upgrade_step import require_confirmed_bank
 
     require_root(only_print)
     folder = find_bank_folder(file)
+    require_confirmed_bank(folder)
     selected = select_instance(folder, instance)
     name = name or (f"{folder.name}-{selected.name}" if selected else folder.name)
     units = build_units(folder, name, Path("/"), with_node=with_node, instance=selected)
@@ -141,11 +143,13 @@ def check(file: BankFile = Path(), as_json: Json = False) -> None:
     from tallystick.cli.doctor.commands import EXIT_CODES
     from tallystick.deploy.bank.checks import CAPABILITIES, BankChecks
     from tallystick.deploy.bank.services import find_bank_folder
+    from tallystick.deploy.bank.upgrade_step import require_confirmed_bank
     from tallystick.deploy.doctor.findings import Verdict
     from tallystick.server.process.log_setup import configure_logging
 
     folder = find_bank_folder(file)
     configure_logging("bank", "error")
+    require_confirmed_bank(folder)
     results = BankChecks(folder).collect()
     failing = {
         name for names, entry in results if entry.severity is Verdict.ERROR for name in names

@@ -23,8 +23,9 @@ HubCertified = Annotated[
 ]
 
 CONFIRMATION_ADVICE: Final = (
-    "Nothing was changed. Certify your hub against this release's sandbox. Then back up the bank, "
-    "stop its services on every instance, and repeat this command with --hub-certified."
+    "Nothing was changed. Certify your hub against this release's sandbox. Then back up the bank "
+    "with the release that it runs, stop its services on every instance, and repeat this command "
+    "with --hub-certified."
 )
 _REJECTIONS_HEADING: Final = (
     "Your hub has not taken these rejections. One that was written without safe_refunds can belong "

@@ -10,6 +10,7 @@ from tallystick.deploy.bank.instances import DRAIN_DELAY_S, select_instance
 from tallystick.deploy.bank.restored_folder import prepare_observer
 from tallystick.deploy.bank.runner import SHUTDOWN_S_MAX, BankRunner
 from tallystick.deploy.bank.settings import InstanceSettings
+from tallystick.deploy.bank.upgrade_step import require_confirmed_bank
 from tallystick.node.maintenance.verify.findings import Progress
 from tallystick.server.http.readiness import DRAIN_DELAY_VARIABLE
 from tallystick.server.process.log_setup import configure_logging
@@ -26,6 +27,7 @@ def run_bank(
     with_node: bool,
 ) -> int:
     """Run one of the bank's instances, by default this machine's, and return the exit code."""
+    require_confirmed_bank(folder)
     if instance := select_instance(folder, instance_name):
         os.environ.setdefault(DRAIN_DELAY_VARIABLE, str(DRAIN_DELAY_S))
     if instance is None or instance.node:

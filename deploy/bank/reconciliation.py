@@ -77,24 +77,17 @@ async def reconcile_bank(
             return SetupResult(setup, plan, upgrade, "planned", plan.missing_banks)
         if not request.may_change(upgrade):
             return SetupResult(setup, plan, upgrade, "awaiting_confirmation", plan.missing_banks)
+        if upgrade is not None:
+            # The migration locks the previous release out, and this one starts only after a
+            # complete set-up. So the database is not migrated until every signature is at hand.
+            if await setup.collect_signatures(signing):
+                return SetupResult(setup, plan, upgrade, "awaiting_signatures", plan.missing_banks)
+            await confirm_bank_upgrade(setup.store, upgrade)
         try:
-            if not await _apply(setup, upgrade, signing):
+            if not await setup.apply(signing):
                 return SetupResult(setup, plan, upgrade, "awaiting_signatures", plan.missing_banks)
             missing = await setup.wait_for_banks(plan.missing_banks, request.timeout_s)
         except (OSError, OperationalError, WalletError) as error:
             raise SetupIncomplete(error) from error
         status: SetupStatus = "awaiting_banks" if missing else "complete"
         return SetupResult(setup, plan, upgrade, status, missing)
-
-
-async def _apply(setup: SetupRun, upgrade: UpgradePlan | None, signing: Signing) -> bool:
-    """Make the changes, and return False if signatures are missing.
-
-    The migration locks the previous release out, and this one starts only after a complete set-up.
-    So the database is not migrated until every signature is at hand.
-    """
-    if upgrade is not None:
-        if await setup.collect_signatures(signing):
-            return False
-        await confirm_bank_upgrade(setup.store, upgrade)
-    return await setup.apply(signing)

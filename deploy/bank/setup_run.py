@@ -196,9 +196,8 @@ class SetupRun:
         service's settings or data change.
         """
         self._keys.create_missing_keys()
-        temporary = self._keys.open_key_file(TEMPORARY) or LocalSigner.generate()
-        ledger, bank_file = await self._plan_signatures(temporary.key)
-        self._sign(ledger, bank_file, temporary, signing)
+        await self._plan_and_sign(signing)
+        self._delete_unused_temporary_key()
         return self.approval.describe_missing()
 
     async def apply(self, signing: Signing) -> bool:
@@ -207,15 +206,12 @@ class SetupRun:
         if self.context.state.removed:  # the remaining steps would appoint them again
             return True
         for _ in range(ROUNDS_MAX):
-            temporary = self._keys.open_key_file(TEMPORARY) or self._keys.create_key_file(TEMPORARY)
-            ledger, bank_file = await self._plan_signatures(temporary.key)
-            self._sign(ledger, bank_file, temporary, signing)
+            ledger, bank_file = await self._plan_and_sign(signing)
             if await self._send_signed_steps():
                 break
         else:
             raise OperationalError("other accounts keep being opened; repeat this command")
-        if not any(temporary.key in step.approval.keys for step in self.approval.steps):
-            self._keys.delete_temporary_key()
+        self._delete_unused_temporary_key()
         if self.approval.describe_missing():
             return False
         bank_file = self.approval.bank_file or bank_file
@@ -241,6 +237,19 @@ class SetupRun:
                 self._report(f"Waiting for the files of {', '.join(missing)} in {folder}.")
             await asyncio.sleep(POLL_INTERVAL_S)
         return missing
+
+    async def _plan_and_sign(self, signing: Signing) -> tuple[LedgerPlan, BankFile]:
+        """Keep the temporary key in a file, because the signed steps may name it."""
+        temporary = self._keys.open_key_file(TEMPORARY) or self._keys.create_key_file(TEMPORARY)
+        ledger, bank_file = await self._plan_signatures(temporary.key)
+        self._sign(ledger, bank_file, temporary, signing)
+        return ledger, bank_file
+
+    def _delete_unused_temporary_key(self) -> None:
+        temporary = self._keys.open_key_file(TEMPORARY)
+        steps = self.approval.steps
+        if temporary and not any(temporary.key in step.approval.keys for step in steps):
+            self._keys.delete_temporary_key()
 
     async def _plan_signatures(self, temporary_key: bytes) -> tuple[LedgerPlan, BankFile]:
         keys = {role: signer.key for role, signer in self._keys.signers.items()}

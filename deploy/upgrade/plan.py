@@ -3,16 +3,23 @@
 Planning only reads, so it can run beside the previous release's services.
 """
 
+import asyncio
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from tallystick.common.errors import OperationalError
 from tallystick.deploy.upgrade.old_ledger_state import describe_old_ledger_state
 from tallystick.deploy.upgrade.unread_rejections import list_unread_rejections
 from tallystick.network.wire.ids import ParticipantId
+from tallystick.server.auth.tls import create_server_context
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.iso.config import IsoConfig
+from tallystick.services.iso.ledger_access import check_periods
 from tallystick.services.iso.required_switches import SWITCH_EFFECTS, find_missing_switches
+from tallystick.services.personal_data.key_database import read_store_secret
+from tallystick.services.personal_data.key_upgrade import missing_database_message
+from tallystick.services.runtime.books_config import load_config as load_books
 from tallystick.wallet.client import Wallet
 
 HUB_CHANGES: Final = (
@@ -37,7 +44,11 @@ class UpgradePlan:
 async def plan_upgrade(
     wallet: Wallet, books: Books, gateway: IsoConfig, bank: ParticipantId
 ) -> UpgradePlan:
-    """Return the plan for the bank whose gateway has these settings. `books` needs its vault."""
+    """Return the plan for the bank whose gateway has these settings. `books` needs its vault.
+
+    Raises `OperationalError` for what would keep the services from starting again.
+    """
+    await asyncio.to_thread(_check_startup, wallet, books, gateway)
     switches = [SWITCH_EFFECTS[name] for name in find_missing_switches(gateway)]
     return UpgradePlan(
         hub_changes=list(dict.fromkeys([*HUB_CHANGES, *switches])),
@@ -45,3 +56,16 @@ async def plan_upgrade(
         follow_up=await describe_old_ledger_state(wallet, books, bank),
         gateway_folder=gateway.folder,
     )
+
+
+def _check_startup(wallet: Wallet, books: Books, gateway: IsoConfig) -> None:
+    """Check what only a start reads, so that the running services do not notice its loss."""
+    check_periods(gateway, wallet)
+    settings = load_books(gateway.books)
+    try:
+        create_server_context(settings.tls_certificate, settings.tls_key, ())
+    except OSError as error:
+        raise OperationalError(f"cannot load the TLS key of {gateway.books}: {error}") from None
+    key_database = books.keys.keys
+    if not key_database.exists() and read_store_secret(settings.database, gateway.books.parent):
+        raise OperationalError(missing_database_message(key_database.where))

@@ -12,6 +12,10 @@ from tallystick.services.database.tables.gateway import GATEWAY, MESSAGES
 from tallystick.services.database.tables.upgrades import CONFIRMATIONS
 
 
+class UpgradeUnconfirmed(OperationalError):
+    """The bank's operator has not confirmed this release's upgrade plan."""
+
+
 def is_confirmation_due(connection: Connection) -> bool:
     """Return whether the operator must still confirm. This reads the schema of any release."""
     if not inspect(connection).has_table(CONFIRMATIONS.name):
@@ -26,9 +30,9 @@ def has_gateway_history(connection: Connection) -> bool:
 
 
 def require_confirmation(connection: Connection) -> None:
-    """Raise `OperationalError` with the remedy if the confirmation is due."""
+    """Raise `UpgradeUnconfirmed` with the remedy if the confirmation is due."""
     if is_confirmation_due(connection):
-        raise OperationalError(
+        raise UpgradeUnconfirmed(
             "this release changes what the bank's payment hub receives, and the upgrade is not "
             "confirmed; see its plan with `tallystick bank setup`, or without a bank.toml with "
             "`tallystick books migrate --config BOOKS.toml --gateway ISO.toml`"

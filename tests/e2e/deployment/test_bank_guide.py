@@ -4,12 +4,10 @@ Two banks with validators, and a central bank that funds them, follow the guide 
 The tests then run in order, and each leaves the banks as the next one needs them.
 """
 
-import json
 import re
 import time
 import tomllib
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
@@ -17,7 +15,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from localnet.waiting import TIMEOUT_S, wait_until
+from localnet.waiting import wait_until
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank import backup, checks
 from tallystick.deploy.bank.backup import check_last_backup
@@ -26,28 +24,24 @@ from tallystick.deploy.bank.units import build_units
 from tallystick.deploy.systemd.installed_units import UNITS_DIR
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet.keys.signers import LocalSigner
-from tests.e2e.deployment.party_machines import Machine, create_machines, find_unavailable_reason
+from tests.e2e.deployment.guide_banks import (
+    BANKS,
+    PARTIES,
+    UETR,
+    Banks,
+    find_guide_blocks,
+    insert_keys,
+)
+from tests.e2e.deployment.party_machines import create_machines, find_unavailable_reason
 
 pytestmark = pytest.mark.timeout(1_200)
 
 ROOT = Path(__file__).resolve().parents[3]
 GUIDE = (ROOT / "docs/operations/run-a-bank.md").read_text("utf-8")
-BANKS = ("bank-a", "bank-b")
-PARTIES = (*BANKS, "central-bank")
-UETR = "3f2c8a14-7d5b-4c1e-9a60-5b8e2f7c9d01"
-CHARTER = """tallystick network charter exchange --name test --validator bank-a --validator bank-b \
-  --bank central-bank:bank-a --governor central-bank --asset USD"""
-FOUNDING = (
-    'tallystick network describe exchange --as "$NAME" --folder "$NAME" --host "$HOST"',
-    'tallystick network countersign exchange --folder "$NAME" --yes',
-    'tallystick network launch exchange --folder "$NAME"',
-)
-FOR_BANK_B = {"Bank A": "Bank B", "BANKDEFF": "BANKFRPP", "2.1:": "2.2:", '"bank-b"': '"bank-a"'}
 
 
 def find_blocks(language: str) -> list[str]:
-    return re.findall(rf"(?s)```{language}\n(.*?)```", GUIDE)
+    return find_guide_blocks(GUIDE, language)
 
 
 def read_steps() -> list[tuple[str, str]]:
@@ -55,100 +49,23 @@ def read_steps() -> list[tuple[str, str]]:
     return [(re.match(r"# On (.+)\n", script)[1], script) for script in find_blocks("sh")]
 
 
-def insert_keys(text: str) -> str:
-    return re.sub("0[23]…", lambda _: LocalSigner.generate().key.hex(), text)
-
-
-class Banks:
-    """The parties' machines, and what the guide's blocks printed on bank-a."""
-
-    def __init__(self, machines: dict[str, Machine], storage: Path) -> None:
-        self.machines, self.output = machines, ""
-        names = ("OFFLINE", "BACKUPS", "KEY_BACKUPS")
-        self.variables = {name: str(storage / name.lower()) for name in names}
-        Path(self.variables["OFFLINE"]).mkdir()
-
-    def path(self, name: str, file: str) -> Path:
-        return self.machines[name].folder / name / file
-
-    def run(self, name: str, script: str, exit_code: int = 0) -> str:
-        script = re.sub(r"(?m)^(.+?) +# exits with 3$", r"{ \1 && false; } || test $? = 3", script)
-        result = self.machines[name].run(script, **self.variables)
-        assert result.returncode == exit_code, f"{name}: {script}\n{result.stdout}{result.stderr}"
-        return result.stdout
-
-    def run_together(self, names: tuple[str, ...], script: str) -> str:
-        with ThreadPoolExecutor(len(names)) as pool:
-            return next(iter(list(pool.map(lambda name: self.run(name, script), names))))
-
-    def start(self, names: tuple[str, ...], command: str) -> str:
-        """Run `bank run` in the background, and wait until the banks are ready."""
-        self.run_together(names, f": > run.out\n{command.strip()} >> run.out 2>&1 &")
-        return next(iter([self.wait_for_output(name, "The bank is ready.") for name in names]))
-
-    def wait_for_output(self, name: str, text: str, count: int = 1) -> str:
-        file = self.machines[name].folder / "run.out"
-
-        def has_text() -> bool:
-            assert not re.search("(?m)^error: |Traceback", file.read_text()), file.read_text()
-            return file.read_text().count(text) >= count
-
-        wait_until(has_text, f"{file} lacks {text!r}", 3 * TIMEOUT_S)
-        return file.read_text()
-
-    def list_servers(self, name: str) -> list[str]:
-        """Return the command of each `tallystick` process on a machine, such as `books run`."""
-        script = r"""cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\0' ' ' || true"""
-        return sorted(
-            re.findall(
-                r"(?:-m tallystick|fork_server\.py) (\w+ (?:run|follow))", self.run(name, script)
-            )
-        )
-
-    def stop(self, name: str, signal: str, folder: str = "$NAME") -> None:
-        self.run(name, f'kill -{signal} "$(cat "{folder}/run/in-use")"')
-        wait_until(lambda: self.list_servers(name) in ([], ["node run"]), "still running")
-
-    def check(self, name: str, exit_code: int) -> tuple[dict[str, bool], str]:
-        """Return the capabilities, and a line for each problem."""
-        report = json.loads(self.run(name, 'tallystick bank check "$NAME" --json', exit_code))
-        problems = [entry for entry in report["findings"] if entry["severity"] != "ok"]
-        assert all(entry["remedy"] for entry in problems), problems
-        lines = ("{severity} {subject}: {message}".format_map(entry) for entry in problems)
-        return report["can"], "\n".join(lines)
-
-    def wait_for_check(self, folder: str, text: str) -> None:
-        """Repeat bank-a's check, because screening the directory lags behind a change."""
-        command = f"tallystick bank check {folder} || :"
-        wait_until(lambda: text in self.run("bank-a", command), f"no {text!r}")
-
-    def write_files(self) -> None:
-        for name in BANKS:
-            settings = insert_keys(find_blocks("toml")[0])
-            for old, new in FOR_BANK_B.items() if name == "bank-b" else ():
-                settings = settings.replace(old, new)
-            assert self.path(name, "bank.toml").exists()
-            self.path(name, "bank.toml").write_text(settings)
-            self.path(name, "example.csv").write_text(find_blocks("csv")[0])
-        (self.machines["bank-a"].folder / "payment.xml").write_text(find_blocks("xml")[0])
-
-    def follow_guide(self) -> None:
-        for who, script in read_steps():
-            if "setup-approval,network" in script:
-                old, new = (line[1:] for line in find_blocks("diff")[0].splitlines())
-                file = self.path("bank-a", "bank.toml")
-                line = re.escape(old.partition("=")[0]) + ".*"
-                file.write_text(re.sub(line, insert_keys(new), file.read_text()))
-            if "bank backup" in script:  # once the new reviewer has restarted the fraud service
-                self.wait_for_output("bank-a", "The bank is ready.", 2)
-            if "bank check" in script:
-                self.wait_for_check("$NAME", "screen: yes")
-            if "bank run" in script:
-                self.output += self.start(BANKS, script)
-            elif who == "bank-a's offline machine":
-                self.output += self.run("bank-a", f'cd "$OFFLINE"\n{script}')
-            elif who in ("every bank", *PARTIES):
-                self.output += self.run_together(BANKS if who == "every bank" else (who,), script)
+def follow_guide(banks: Banks) -> None:
+    for who, script in read_steps():
+        if "setup-approval,network" in script:
+            old, new = (line[1:] for line in find_blocks("diff")[0].splitlines())
+            file = banks.path("bank-a", "bank.toml")
+            line = re.escape(old.partition("=")[0]) + ".*"
+            file.write_text(re.sub(line, insert_keys(new), file.read_text()))
+        if "bank backup" in script:  # once the new reviewer has restarted the fraud service
+            banks.wait_for_output("bank-a", "The bank is ready.", 2)
+        if "bank check" in script:
+            banks.wait_for_check("$NAME", "screen: yes")
+        if "bank run" in script:
+            banks.output += banks.start(BANKS, script)
+        elif who == "bank-a's offline machine":
+            banks.output += banks.run("bank-a", f'cd "$OFFLINE"\n{script}')
+        elif who in ("every bank", *PARTIES):
+            banks.output += banks.run_together(BANKS if who == "every bank" else (who,), script)
 
 
 @pytest.fixture(scope="module")
@@ -157,11 +74,9 @@ def banks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Banks]:
         pytest.skip(reason)
     with create_machines(tmp_path_factory.mktemp("banks"), PARTIES) as machines:
         banks = Banks(machines, tmp_path_factory.mktemp("storage"))
-        banks.run("bank-a", CHARTER)
-        for command in FOUNDING:
-            banks.run_together(PARTIES, command)
-        banks.write_files()
-        banks.follow_guide()
+        banks.found()
+        banks.write_files(GUIDE)
+        follow_guide(banks)
         yield banks
 
 
@@ -212,6 +127,7 @@ def test_guide_prints_its_output_and_delivers_payment(banks: Banks) -> None:
     gateway = tomllib.loads(banks.path("bank-a", "iso/iso.toml").read_text())
     switches = "safe_refunds", "hold_back_hits", "request_approval", "may_wait", "directory"
     assert all(gateway[name] is True for name in switches)
+    assert gateway["banks"] == ["bank-b"]
 
 
 def test_payment_to_listed_party_opens_case_and_does_not_settle(banks: Banks) -> None:
@@ -298,10 +214,14 @@ def test_check_reports_expired_tokens_and_unfinished_setup(banks: Banks, monkeyp
     assert messages["The token of anna-meier has expired."] == ("approve",)
     assert messages["The token of hub has expired."] == ("send",)
     assert f"{approval_file} has not been applied." in messages
+
+
+def test_check_refuses_a_gateway_whose_switches_are_off(banks: Banks) -> None:
     config = banks.path("bank-a", "iso/iso.toml")
     with edited(config, lambda text: text.replace(b"= true", b"= false")):
-        results = checks.BankChecks(banks.path("bank-a", "")).check_files()
-        assert {"approvals", "incoming", "refunds"} <= {finding.subject for _, finding in results}
+        output = banks.run("bank-a", 'tallystick bank check "$NAME" 2>&1', 1)
+    for name in ("safe_refunds", "hold_back_hits", "request_approval", "may_wait"):
+        assert f"{name} = true" in output
 
 
 @pytest.mark.parametrize("cause", ["invalid", "another TLS key"])

@@ -5,12 +5,18 @@ from contextlib import closing
 import pytest
 from sqlalchemy import insert
 
+from tallystick.common.errors import OperationalError
+from tallystick.deploy.upgrade.confirmation import confirm_upgrade
+from tallystick.deploy.upgrade.plan import UpgradePlan
 from tallystick.deploy.upgrade.unread_rejections import list_unread_rejections
+from tallystick.services.database.migration_runner import has_pending_migrations
+from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES
 from tallystick.services.iso.store.outbox_store import OutboxEntry, add_entries
 from tallystick.services.iso.store.stored_messages import ANSWER_PURPOSE
 from tallystick.services.sql.connections import open_database
 from tests.books.keys import create_vault
+from tests.books.ledgers import FakeLedger
 from tests.books.released_schemas import PREVIOUS_HEADS, create_schema
 
 REJECTED, SETTLED = b"<TxSts>RJCT</TxSts>", b"<TxSts>ACSC</TxSts><Ustrd>RJCT</Ustrd>"
@@ -67,3 +73,12 @@ async def test_gateway_without_an_outbox_has_its_rejections_in_its_folder(
         (tmp_path / f"out/{name}.xml").write_bytes(content)
     ids = await database.read(list_unread_rejections, vault, tmp_path)
     assert ids == ["out/published", "out/staged"]
+
+
+async def test_rejection_that_the_plan_lacks_prevents_the_migration(database, vault, tmp_path):
+    await database.write(create_schema, PREVIOUS_HEADS)
+    plan = UpgradePlan([], ["out/taken-since"], [], tmp_path)
+    await database.write(store_response, vault, "late", "RJCT", REJECTED)
+    with pytest.raises(OperationalError, match="further rejections"):
+        await confirm_upgrade(Books(database, FakeLedger().genesis, vault=vault), plan)
+    assert await database.write(has_pending_migrations)
