@@ -10,6 +10,8 @@ from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.deploy.upgrade.old_ledger_state import describe_old_ledger_state
 from tallystick.network.proofs.governance_records import ScoreRule
 from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Change, NewLimit, Ruling
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.tx_builder import build_envelope
@@ -42,8 +44,8 @@ async def describe(network, books, bank=ALDER):
 async def test_seed_and_rule_are_listed_until_they_are_replaced(tmp_path, empty_books):
     with run_network(tmp_path / "network", members=1, level=3) as network:
         limits = (
-            NewLimit(R28, "USD", 1, ScoreRule(7_500, none_waits=True).limit, 0, ZERO),
             NewLimit(MANUAL_REVIEW_RULE, "USD", 1, 50_000_00, 0, ZERO),
+            NewLimit(R28, "USD", 1, ScoreRule(7_500, none_waits=True).limit, 0, ZERO),
         )
         async with network.wallet("central-bank") as governor:
             envelope = build_envelope(governor.terms, governor.account, b"1" * 32, unix_ms(), None)
@@ -92,8 +94,10 @@ async def test_only_open_holds_of_the_bank_from_before_level_8_are_listed(networ
         assert not await has_old_holds(ALDER)
 
 
-async def test_failed_checks_are_reported_as_unknown(network, tmp_path):
-    with BooksHarness(tmp_path, FakeLedger(level=1)) as unindexed:
-        async with Wallet(network.folder, token="invalid") as wallet:
-            paragraphs = await describe_old_ledger_state(wallet, unindexed.books, ALDER)
+async def test_failed_checks_are_reported_as_unknown(network):
+    refusal = Refused(RejectReason.NOT_READY, "the tables are being rebuilt")
+    books = SimpleNamespace(run_query=AsyncMock(side_effect=refusal))
+    async with Wallet(network.folder, token="invalid") as wallet:
+        paragraphs = await describe_old_ledger_state(wallet, books, ALDER)
     assert [text.startswith("It is unknown whether") for text in paragraphs] == [True] * 4
+    assert refusal.detail in paragraphs[-1]
