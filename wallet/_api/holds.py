@@ -462,7 +462,7 @@ class HoldsMixin(InstructionsMixin):
             reserved and queued payments in the 24-hour total.
 
         Raises:
-            NotSent: `account` is malformed.
+            NotSent: `account` is malformed or does not exist.
             Denied: The access token is invalid or lacks permission to read this data.
             Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
@@ -472,6 +472,8 @@ class HoldsMixin(InstructionsMixin):
         record = await self.state_record(f"account/{account_id.hex()}")
         rules = await self.state_record("rules")
         await self.learn_assets()
+        if record.value is None:
+            raise NotSent(RejectReason.UNKNOWN_ACCOUNT)
         usage = await read_usage(self.reader, self.terms, account_id)
         return compute_limits(account_id, record, rules, self.terms, usage)
 

@@ -24,6 +24,12 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
         yield network
 
 
+def test_limits_of_unknown_account_are_refused(net: RunningNetwork) -> None:
+    with net.blocking_wallet("central-bank") as governor, pytest.raises(NotSent) as refusal:
+        governor.limits("ab" * 20)
+    assert refusal.value.reason is RejectReason.UNKNOWN_ACCOUNT
+
+
 def test_reported_limit_matches_enforced_limit(net: RunningNetwork, tmp_path: Path) -> None:
     shop = net.account("bank-b")
     limit = {"asset": "USD", "tier": 0, "one_payment": "100.00", "in_24_hours": "100.00"}
