@@ -46,11 +46,6 @@ class WalletError(Exception):
         if self.hint:
             self.add_note(f"hint: {self.hint}")  # Tracebacks show the note below the message.
 
-    @property
-    def sentence(self) -> str:
-        """The earlier name of `message`."""
-        return self.message
-
     def with_reference(self, reference: Reference) -> Self:
         """Return a copy of this error with a transaction reference attached.
 

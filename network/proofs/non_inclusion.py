@@ -121,9 +121,6 @@ class NonInclusionProof(Struct, array_like=True, frozen=True, forbid_unknown_fie
         return f"NonInclusionProof(digest={self.digest.hex()}, height={self.proof.block.header.height})"
 
 
-Absence = NonInclusionProof
-
-
 class SignedAbsenceProof(AbsenceProof, frozen=True):
     """Validators' signatures on a transaction's absence, with a block after its deadline.
 

@@ -270,10 +270,6 @@ class Digester:
             ]
         return cast("list[TxDigest | None]", digests)
 
-    # Earlier names, kept for compatibility.
-    badge = payee_credential_digest
-    of_transfers = digest_transfers
-
 
 def build_typed_data(domain: Domain, transaction: Transaction) -> dict[str, Any]:
     """Return a transaction as the `eth_signTypedData_v4` document that wallets and signers display.

@@ -26,11 +26,6 @@ REPLACE_SEED_COMMAND: Final = "tallystick account replace-seed --as {bank}"
 LEVEL_FEATURES: Final[Mapping[int, tuple[str, ...]]] = {
     2: (
         "AML limits, tiers of accounts, assets and roles can be changed while the network runs: `tallystick change`",
-        (
-            "nodes with a release older than 0.2.0 stop at the upgrade, and resume once 0.2.0 is "
-            "installed"
-        ),
-        "nodes can no longer be downgraded to a release older than 0.2.0",
     ),
     3: (
         (

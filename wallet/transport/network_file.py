@@ -115,10 +115,9 @@ class _Document(Struct, frozen=True):
     books: Any = ()
     balancers: Any = None
     book_shards: Any = ()
-    """Separate from `books`, because earlier releases assume that those have every bank."""
+    """Separate from `books`, whose instances have every bank."""
     confidential: Any = False
     fallbacks: Annotated[tuple[FallbackEntry, ...], Meta(max_length=bounds.MEMBERS_MAX)] = ()
-    """Separate from `endpoints`, because earlier releases would wait for both to agree."""
 
 
 class NetworkFile(Struct, frozen=True):

@@ -235,6 +235,6 @@ def warn_not_written(error: OSError) -> None:
     """Warn that an output file could not be written. The exit code still reflects the payments'
     outcomes.
     """
-    message = escape_controls(convert_os_error(error).sentence)
+    message = escape_controls(convert_os_error(error).message)
     typer.secho(f"warning: not written: {message}", fg="yellow", err=True)
     typer.echo("         The outcomes of the payments are not affected.", err=True)

@@ -249,7 +249,7 @@ def test_refund_command_is_idempotent(network: RunningNetwork) -> None:
     with network.blocking_wallet("bank-a") as customer:
         paid = customer.pay(network.account("bank-b"), "2.00", "USD")
         position = customer.history(limit=1)[0].place
-    args = ["refund", position, "1.50", "--name", "line-1", "--json"]
+    args = ["refund", position, "1.50", "--idempotency-key", "line-1", "--json"]
     env = {"TALLYSTICK_NETWORK": str(network.folder), "TALLYSTICK_AS": "bank-b"}
     outputs = [
         json.loads(CliRunner().invoke(make_wallet_app(), args, env=env).stdout) for _ in range(2)

@@ -208,7 +208,7 @@ async def test_check_refuses_with_numbers(monkeypatch, responses):
     ("responses", "force", "warning"),
     [
         ((NO_QUORUM,), True, "this change will stop the network"),
-        (("NOT_FOUND",), False, "0.3.0 or earlier"),
+        (("NOT_FOUND",), False, "cannot check"),
         (("FORBIDDEN", None), False, "cannot check"),
         ((alter_node(BARE_QUORUM, 1, contact="no_report", report=None),), False, "cannot tell"),
         ((make_survey((3,)), BARE_QUORUM), False, "Validator 3 (bank-3) is not running"),

@@ -101,12 +101,10 @@ async def test_description_shows_current_and_planned_limits(
 async def test_change_validity_is_capped_at_network_maximum(
     memory_wallet: InMemoryWallet,
 ) -> None:
-    """The latest block may be a few seconds old, and 0.2.0 nodes validate a change against its
-    time.
-    """
+    """A node whose clock is slightly behind would refuse the maximum itself."""
     memory_wallet.terms = replace(memory_wallet.terms, max_validity_ms=60_000)
     plan = await memory_wallet.plan_change(as_mapping(CHANGE_FILE))
-    assert plan.transaction.valid_until_ms == memory_wallet.play.time_ms + 30_000
+    assert plan.transaction.valid_until_ms == memory_wallet.play.time_ms + 59_400
     assert approval_validity_ms(60_000) == 30_000
     assert approval_validity_ms(86_400_000) == 86_340_000
 

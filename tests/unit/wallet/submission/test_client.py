@@ -658,10 +658,8 @@ def test_blocking_wallet_mirrors_async_signatures() -> None:
         )
 
 
-def overloaded_as_in_0_1_0(node: FakeNode, raws: list[bytes]) -> Any:
-    """Respond like an overloaded 0.1.0 node, which claims that nothing was accepted without knowing
-    it.
-    """
+def claim_nothing_accepted(node: FakeNode, raws: list[bytes]) -> Any:
+    """Respond like an overloaded node that claims, without knowing it, to have accepted nothing."""
     detail = "The quota has been exceeded. Nothing was accepted."
     return web.json_response({"code": "QUOTA_SPENT", "detail": detail}, status=429)
 
@@ -674,7 +672,7 @@ async def test_settled_payment_is_never_reported_as_not_accepted(fake_cluster: F
     signed = wallet.sign(make_transfer(wallet, fake_cluster))
     assert isinstance(await wallet.send(signed), Settled)
     for node in fake_cluster.nodes:
-        node.manner = overloaded_as_in_0_1_0
+        node.manner = claim_nothing_accepted
     repeated = await wallet.send(signed, timeout_s=0.2)
     assert isinstance(repeated, Settled)
     assert repeated.settled_before
