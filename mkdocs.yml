@@ -14,7 +14,6 @@ validation:
   anchors: warn
 not_in_nav: |
   /repository/
-  /operating/
 
 theme:
   name: material
@@ -138,7 +137,6 @@ nav:
       - reference/fraud-model-evaluation.md
       - reference/name-matching.md
       - reference/history-files.md
-      - reference/compatibility.md
   - Internals:
       - internals/architecture.md
       - internals/testing.md
