@@ -34,6 +34,7 @@ from tallystick.services.compliance.screening.requests import list_gateway_accou
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.tables.gateway import State
 from tallystick.services.database.tables.interbank import HUB_CARDS
+from tallystick.services.database.upgrade_confirmation import require_confirmation
 from tallystick.services.iso.config import IsoConfig
 from tallystick.services.iso.delivery.composition import open_descriptor_store
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
@@ -292,6 +293,7 @@ class GatewayAdmin:
         ):
             await apply_pending_migrations(self.books, self.config)
             return
+        await self.books.database.write(require_confirmation)
         with closing(open_vault(self.config, self.settings.books)) as vault:
             await self.books.database.write_durably(prepare_store, vault, self.books.genesis)
 

@@ -31,6 +31,7 @@ from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.shard import record_or_check_shard
 from tallystick.services.database.shard_access import check_bank_on_shard
 from tallystick.services.database.time_zones import load_time_zone
+from tallystick.services.database.upgrade_confirmation import require_confirmation
 from tallystick.services.iso.api import ERROR_STYLE, GatewayApiDependencies, make_iso_app
 from tallystick.services.iso.config import IsoConfig
 from tallystick.services.iso.delivery.composition import (
@@ -148,6 +149,7 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         vault, database = open_store(stack, config, settings)
         wallet = await stack.enter_async_context(open_wallet(config, settings))
         genesis = wallet.network.genesis
+        await write_when_reachable(database, require_confirmation)
         await check_migration_allowed(database, settings.migrate_at_start)
         await write_when_reachable(database, prepare_store, vault, genesis)
         books = Books(database, genesis)

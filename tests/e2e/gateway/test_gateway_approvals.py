@@ -374,10 +374,16 @@ async def test_final_status_survives_any_crash_or_restore(net, gateway_dir, monk
     """
     empty_backup, opposite = back_up_store(gateway_dir), decline if end is approve else approve
 
+    async def pass_restore() -> None:
+        """After a restore, a rejection waits until the books have a later block."""
+        await asyncio.to_thread(net.fund, net.account("bank-c"), "0.01")
+        await net.index(gateway_dir)
+
     async def run_once(steps: int, backup_index: int) -> CrashingGatewayRun:
         restore_store(empty_backup)
         uetr, balance, statuses = str(uuid.uuid4()), await fetch_payee_balance(net), []
         async with run_gateway(gateway_dir) as hub:
+            await pass_restore()
             treasurer = Treasurer(net, hub)
             await hub.take(build_message(uetr, amount="3.00"))
             with monkeypatch.context() as patch, suppress(Killed):
@@ -387,9 +393,7 @@ async def test_final_status_survives_any_crash_or_restore(net, gateway_dir, monk
             was_told_failure = {"declined", "expired"} & set(await treasurer.read_events())
         restore_store(run.backups[backup_index])
         async with run_gateway(gateway_dir) as hub, net.gateway_wallet("bank-a") as bank:
-            # After a restore, a rejection waits until the books have a later block.
-            await asyncio.to_thread(net.fund, net.account("bank-c"), "0.01")
-            await net.index(gateway_dir)
+            await pass_restore()
             treasurer = Treasurer(net, hub)
             statuses += await hub.process_messages()
             for view in await treasurer.list():

@@ -17,6 +17,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tallystick.common.clock import unix_ms
+from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.messages import iter_messages
 from tallystick.network.iso20022.status_writer import parse_status
 from tallystick.network.proofs.id_statements import IdUse
@@ -318,6 +319,19 @@ async def test_reused_uetr_is_rejected_only_after_original_is_final(gateway_dir,
     restore_store(empty_backup)
     async with run_gateway(gateway_dir) as hub:
         assert await hub.answers(second) == ["AM05"]
+
+
+async def test_restored_store_of_an_earlier_release_needs_the_upgrade_confirmation(gateway_dir):
+    """A restore migrates such a backup, and leaves the confirmation due."""
+    execute_sql(gateway_dir, "INSERT INTO upgrade_confirmations VALUES ('0.7', NULL)")
+    restored = back_up_store(gateway_dir)
+    with pytest.raises(OperationalError, match="the upgrade is not confirmed"):
+        async with run_gateway(gateway_dir):
+            pass
+    assert back_up_store(gateway_dir) == restored
+    execute_sql(gateway_dir, "UPDATE upgrade_confirmations SET confirmed_ms = 1")
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(build_message(str(uuid.uuid4()))) == ["ACSC"]
 
 
 async def test_recall_stops_cover_payment(gateway_dir):
