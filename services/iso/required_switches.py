@@ -5,10 +5,7 @@ shows that its operator knows what the hub receives. The upgrade plan prints the
 """
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from tallystick.services.iso.config import IsoConfig
+from typing import Final
 
 SWITCH_EFFECTS: Final[Mapping[str, str]] = {
     "safe_refunds": (
@@ -49,12 +46,12 @@ _REMEDY: Final = (
 )
 
 
-def find_missing_switches(config: "IsoConfig") -> list[str]:
-    """Return the names of the switches that are not true, in the order of `SWITCH_EFFECTS`."""
+def find_missing_switches(config: object) -> list[str]:
+    """Return the switches of an `IsoConfig` that are not true, in the table's order."""
     return [name for name in SWITCH_EFFECTS if not getattr(config, name)]
 
 
-def find_switch_errors(config: "IsoConfig") -> list[str]:
+def find_switch_errors(config: object) -> list[str]:
     """Return one error that explains all missing switches and their remedy, or none."""
     if not (missing := find_missing_switches(config)):
         return []

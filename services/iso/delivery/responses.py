@@ -20,9 +20,7 @@ from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.delivery.corruption_notice import build_corruption_notice
 from tallystick.services.iso.delivery.outbox import Contents, Outbox
 from tallystick.services.iso.delivery.status_documents import StatusDocuments
-from tallystick.services.iso.messages.file_rejection import (
-    FileRejection,
-)
+from tallystick.services.iso.messages.file_rejection import FileRejection
 from tallystick.services.iso.messages.message_ids import get_uetr, response_message_id
 from tallystick.services.iso.messages.payment_log import log_file_rejection, log_status
 from tallystick.services.iso.messages.payment_status import (

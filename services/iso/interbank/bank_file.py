@@ -136,7 +136,7 @@ async def verify_with_ledger(file: BankFile, wallet: Wallet) -> None:
     verify_bank_file(file, wallet.digester, root.keys, root.threshold, wallet.now_ms())
     timeout_s = wallet.endpoints.patience.unreachable_s
     account = await fetch_settlement_account(wallet.endpoints, wallet.checker, bank, timeout_s)
-    if account not in (None, file.settlement_account):
+    if account != file.settlement_account:
         raise Refused(RejectReason.BAD_FIELD, f"bank {bank} now has another settlement account")
 
 

@@ -35,7 +35,7 @@ from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.services.sql.connections import Database
 from tests.books.migrated_schema import migrate_from_template
-from tests.unit.network.iso20022.samples import UETR, sample_document
+from tests.unit.network.iso20022.samples import DAY, UETR, sample_document
 
 SETTLED = Verdict("ACSC")
 
@@ -184,6 +184,11 @@ class GatewayHarness:
 
 def payment_xml(uetr: str, amount: str = "12.50") -> str:
     return sample_document().replace(UETR, uetr).replace("1250.75", amount)
+
+
+def unreadable_payment_xml(uetr: str, amount: str = "12.50") -> str:
+    """Return a payment whose malformed date refuses its whole file."""
+    return payment_xml(uetr, amount).replace(DAY, "soon")
 
 
 def make_uetrs(count: int) -> list[str]:

@@ -11,7 +11,13 @@ from tallystick.services.iso.intake import inbox
 from tallystick.services.iso.messages.payment_status import HELD, Verdict
 from tallystick.services.sql.connections import open_database
 from tests.unit.network.iso20022.samples import IBAN
-from tests.unit.services.iso.harness import SETTLED, make_uetrs, payment_xml, running_gateway
+from tests.unit.services.iso.harness import (
+    SETTLED,
+    make_uetrs,
+    payment_xml,
+    running_gateway,
+    unreadable_payment_xml,
+)
 
 UETRS = make_uetrs(5)
 CONTENT = f"Boulangerie Petit {IBAN} 4711.25"
@@ -83,6 +89,6 @@ async def test_corrupt_message_is_logged_with_its_id(gateway, log_output, monkey
 async def test_rejected_file_is_logged_with_its_uetrs(gateway, log_output, monkeypatch):
     monkeypatch.setattr(inbox, "TRUNCATED_WAIT_S", 0)
     (folder := gateway.folder / "in").mkdir(exist_ok=True)
-    (folder / "Boulangerie.xml").write_text(payment_xml(UETRS[0], "4711.255"))
+    (folder / "Boulangerie.xml").write_text(unreadable_payment_xml(UETRS[0], "4711.255"))
     await gateway.look()
     assert read_events(log_output, UETRS[0]) == [("file rejected", "NOT_TAKEN")]

@@ -62,6 +62,8 @@ def test_documented_commands_and_options_exist():
         subcommand, args = root, shlex.split(line)[1:]
         while args and args[0] in getattr(subcommand, "commands", {}):
             subcommand = subcommand.commands[args.pop(0)]
-        options = {name for param in subcommand.params for name in param.opts}
+        options = {
+            name for param in subcommand.params for name in param.opts + param.secondary_opts
+        }
         assert not hasattr(subcommand, "commands"), line
         assert {arg for arg in args if arg.startswith("--")} <= options, line

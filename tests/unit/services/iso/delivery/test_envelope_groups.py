@@ -102,6 +102,7 @@ async def test_offers_share_a_commit_and_each_bank_gets_only_its_own_answers(ban
     with count_work(birch.database, birch.vault) as work:
         replies = await receive_together(birch, *map(offer, (alder, cedar), uetrs))
     assert (replies, work.counts["durable commits"]) == ([AWAITS_ANSWER] * 2, 1)
+    await birch.screen()
     await birch.offers.record_answers([parse_single_message(build_answer(uetrs[0])).content])
     polls = poll(alder, ids[0]), poll(cedar, ids[1]), poll(cedar, ids[0])
     assert await receive_together(birch, *polls) == [ACKNOWLEDGED, AWAITS_ANSWER, OFFER_DEFERRED]

@@ -17,7 +17,12 @@ from tallystick.services.personal_data.tables import LINKS, record_erasure_and_u
 from tallystick.services.personal_data.vault import SubjectErased
 from tallystick.services.sql.connections import open_database
 from tests.unit.network.iso20022.samples import UETR, sample_document
-from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
+from tests.unit.services.iso.harness import (
+    make_uetrs,
+    payment_xml,
+    running_gateway,
+    unreadable_payment_xml,
+)
 
 
 @pytest.fixture
@@ -139,7 +144,7 @@ async def test_pending_status_never_appears_after_final_status(gateway, monkeypa
 
 async def test_invalid_request_does_not_affect_its_group(gateway):
     first, second, third = map(payment_xml, make_uetrs(3))
-    half_valid = f"<All>{second}{payment_xml(UETR, 'many')}</All>"
+    half_valid = f"<All>{second}{unreadable_payment_xml(UETR)}</All>"
     results = await post_together(gateway, first, half_valid, "no XML", third)
     assert [result.rejection is None for result in results] == [True, False, False, True]
     await gateway.process_due()

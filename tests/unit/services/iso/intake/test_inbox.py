@@ -14,7 +14,12 @@ from tallystick.services.iso.intake.open_files import WriterState, detect_writer
 from tallystick.services.iso.store import message_store
 from tallystick.services.sql.connections import open_database
 from tests.unit.network.iso20022.samples import sample_document
-from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
+from tests.unit.services.iso.harness import (
+    make_uetrs,
+    payment_xml,
+    running_gateway,
+    unreadable_payment_xml,
+)
 
 FIRST, SECOND = make_uetrs(2)
 BOTH_PAID = {FIRST: "ACSC", SECOND: "ACSC"}
@@ -154,7 +159,7 @@ async def test_file_that_grows_during_read_is_validated_in_full(gateway, monkeyp
 
     def read_then_append(file):
         yield file.read_bytes()
-        file.write_text(payment_xml(FIRST) + payment_xml(SECOND, "many"))
+        file.write_text(payment_xml(FIRST) + unreadable_payment_xml(SECOND))
 
     with monkeypatch.context() as patch:
         patch.setattr(inbox, "_read_chunks", read_then_append)

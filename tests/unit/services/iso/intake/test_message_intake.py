@@ -10,7 +10,12 @@ from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.iso.messages.message_ids import derive_message_key, derive_uetr
 from tallystick.services.iso.payment.amounts import resolve_ledger_amount
 from tests.unit.network.iso20022.samples import HEADER, UETR, parse_single_message, sample_document
-from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
+from tests.unit.services.iso.harness import (
+    make_uetrs,
+    payment_xml,
+    running_gateway,
+    unreadable_payment_xml,
+)
 
 
 async def test_each_payment_in_file_is_paid_and_answered_once(tmp_path, database):
@@ -23,13 +28,13 @@ async def test_each_payment_in_file_is_paid_and_answered_once(tmp_path, database
         assert len(gateway.payments.paid) == 3
 
 
-async def test_file_with_invalid_last_message_pays_nothing(tmp_path, database):
+async def test_file_with_unreadable_last_message_pays_nothing(tmp_path, database):
     async with running_gateway(tmp_path, database) as gateway:
         intake_result = await gateway.take(
-            *map(payment_xml, make_uetrs(3)), payment_xml(make_uetrs(4)[3], "12.505")
+            *map(payment_xml, make_uetrs(3)), unreadable_payment_xml(make_uetrs(4)[3])
         )
         await gateway.process_due()
-        assert "too many decimal places: EUR allows 2" in intake_result.rejection.sentence
+        assert "IntrBkSttlmDt" in intake_result.rejection.sentence
         assert gateway.payments.paid == []
         retry_result = await gateway.take(*map(payment_xml, make_uetrs(3)))
         assert (retry_result.new, retry_result.repeated) == (3, [])
@@ -67,8 +72,8 @@ async def test_reused_uetr_is_rejected_and_first_response_is_kept(tmp_path, data
             await gateway.process_due()
         assert first_file.read_bytes() == first_content
         (second_file,) = (file for file in gateway.out.glob("*.xml") if file != first_file)
-        assert b"<TxSts>RJCT</TxSts>" in second_file.read_bytes()
-        assert b"<Cd>AM05</Cd>" in second_file.read_bytes()
+        assert b"<TxSts>" not in second_file.read_bytes()
+        assert b"<RjctgPtyRsn>AM05<" in second_file.read_bytes()
         assert len(gateway.payments.paid) == 1
 
 

@@ -188,15 +188,15 @@ async def test_both_legacy_files_with_same_msgid_are_recognized(tmp_path, databa
 
 
 @pytest.mark.parametrize(
-    ("name", "is_configured", "answer", "refusal"),
+    ("name", "is_configured", "answer"),
     [
-        ("pain.001.001.03", False, "pain.002.001.03", "pain.002.001.03"),
-        ("pain.001.001.09", False, "pacs.002.001.10", "admi.002.001.01"),
-        ("pain.001.001.09", True, "pain.002.001.10", "pain.002.001.10"),
+        ("pain.001.001.03", False, "pain.002.001.03"),
+        ("pain.001.001.09", False, "pacs.002.001.10"),
+        ("pain.001.001.09", True, "pain.002.001.10"),
     ],
 )
 async def test_response_type_depends_on_version_and_setting(
-    tmp_path, database, name, is_configured, answer, refusal
+    tmp_path, database, name, is_configured, answer
 ):
     async with running_gateway(tmp_path, database) as gateway:
         gateway.answers.documents = replace(
@@ -209,6 +209,6 @@ async def test_response_type_depends_on_version_and_setting(
             True,
         ]
         result = await gateway.take(sample_document(name).replace("20.50", "20.505"))
-        assert f"xsd:{refusal}".encode() in await gateway.answers.reject_file(
+        assert b"xsd:admi.002.001.01" in await gateway.answers.reject_file(
             result.rejection, "run.xml"
         )

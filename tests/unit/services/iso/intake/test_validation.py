@@ -132,7 +132,7 @@ async def test_refusal_lists_the_errors_and_denies_no_earlier_payment():
     early_return = sample_document("pacs.004.001.09").replace(DAY, "2099-01-01")
     with pytest.raises(BadFile, match=r"Further errors: 1\.$") as refusal:
         await validate(f"<All>{batch}{early_return}</All>")
-    assert str(refusal.value).count(WRONG_IBAN) == FAULTS_MAX - 1
+    assert str(refusal.value).count("is not an IBAN") == FAULTS_MAX - 1
     assert "any payment that it repeats keeps its status" in str(refusal.value)
 
 

@@ -71,13 +71,13 @@ def test_requested_time_allows_one_minute_of_skew(moment, is_early):
         assert find_early_element(transfer) == ("SttlmTmReq/FrTm" if is_early else None)
 
 
-async def test_future_dated_order_is_refused_then_paid_once(tmp_path, database):
-    salaries = sample_document("pain.001.001.09").replace(DAY, "2027-01-29")
-    file = f"<All>{payment_xml(*make_uetrs(1))}{salaries}</All>"
+async def test_future_dated_return_is_refused_then_paid_once(tmp_path, database):
+    early_return = sample_document("pacs.004.001.09").replace(DAY, "2027-01-29")
+    file = f"<All>{payment_xml(*make_uetrs(1))}{early_return}</All>"
     async with running_gateway(tmp_path, database, ZURICH) as gateway:
 
         async def submit_and_collect() -> list[str]:
-            (tmp_path / "in" / "salaries.xml").write_text(file)
+            (tmp_path / "in" / "payments.xml").write_text(file)
             await gateway.look()
             await gateway.process_due()
             responses = sorted(path.read_text() for path in gateway.out.glob("*.xml"))
@@ -88,15 +88,15 @@ async def test_future_dated_order_is_refused_then_paid_once(tmp_path, database):
         gateway.now_ms = int(NOW.replace(minute=0).timestamp()) * 1_000 - 1
         (refusal,) = await submit_and_collect()
         assert "<RjctgPtyRsn>DT04<" in refusal
-        assert "ReqdExctnDt (line 1): '2027-01-29' is in the future" in refusal
+        assert "IntrBkSttlmDt (line 1): '2027-01-29' is in the future" in refusal
         assert "Europe/Zurich" in refusal
         assert gateway.payments.paid == []
 
         gateway.now_ms += 1
         first_responses = await submit_and_collect()
-        assert ["<TxSts>ACSC<" in response for response in first_responses] == [True] * 3
+        assert ["<TxSts>ACSC<" in response for response in first_responses] == [True] * 2
         assert await submit_and_collect() == first_responses
-        assert len(gateway.payments.paid) == 3
+        assert len(gateway.payments.paid) == 2
 
 
 def test_forwarded_order_uses_network_date():

@@ -45,7 +45,7 @@ async def test_unproven_message_is_due_until_the_limit_and_after_a_logged_resolu
             await store.write(record_unproven, payments, now_ms + age_ms)
             assert len(await store.read(read_due_messages, now_ms + BACKLOG_MS_MAX, 9)) == count
         (row,) = await store.read(list_unresolved_messages)
-        await store.write(acquire, Identity(7, bytes(20)), (), b"", now_ms)
+        await store.write(acquire, Identity(7, bytes(20)), ())
         await store.write(record_resolution, row, False, now_ms)
         with pytest.raises(Refused, match="just been resolved"):
             await store.write(record_resolution, row, True, now_ms)
