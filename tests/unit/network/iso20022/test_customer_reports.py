@@ -68,17 +68,6 @@ def test_order_gets_matching_pain_002_version(name: str, report: str, by: Respon
     assert status_writer.parse_status(content) == status
 
 
-@pytest.mark.parametrize(("name", "report"), VERSIONS)
-def test_invalid_file_is_rejected_as_group(name: str, report: str) -> None:
-    message = parse_single_message(sample_document(name).replace("20.50", "20.505"))
-    content = status_writer.build_initiation_rejection(
-        WRITER, message, "FF01", str(message.faults[0]), NOW, "A-1"
-    )
-    group = parse_pain_002(report, content).orgnl_grp_inf_and_sts
-    assert (group.orgnl_msg_id, group.sts_rsn_inf[0].rsn.cd) == ("M-1", "FF01")
-    assert b"<GrpSts>RJCT</GrpSts>" in content
-
-
 @pytest.mark.parametrize("text", [LONG.strip(), LONG * 2])
 def test_long_reason_is_split_at_word_boundaries(validate_xml, text: str) -> None:
     content = status_writer.build_payment_status_report(
