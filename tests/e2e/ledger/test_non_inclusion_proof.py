@@ -83,7 +83,7 @@ async def test_lost_payment_gets_non_inclusion_proof(
         )
         assert result.returncode == 0, result.stdout + result.stderr
         ordered_reference = ordered.reference
-        outcome = await bank.resolve(
+        outcome = await bank.fetch_outcome(
             ordered_reference.account,
             ordered_reference.id,
             transaction=ordered,
