@@ -372,8 +372,6 @@ class BlockingWallet:
     ) -> PaymentRequest:
         if asset not in self.wallet.terms.exponents:
             self._run(self.wallet._ensure_asset_known(asset))
-        if capture == "manual" or split is not None:
-            self._run(self.wallet._check_payable(capture, split))
         return self.wallet.request(
             amount,
             asset,

@@ -103,7 +103,6 @@ def request(
     async def create_request(wallet: Wallet) -> PaymentRequest:
         shares = parse_split(split) if split else None
         await wallet._ensure_asset_known(asset)
-        await wallet._check_payable(capture, shares)
         if badge is None:
             await wallet._identify_admitted_bank()
         return wallet.request(
