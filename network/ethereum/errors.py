@@ -21,12 +21,12 @@ class RpcError(Exception):
     def __init__(self, code: int, message: str, data: str | None = None) -> None:
         super().__init__(message)
         self.code = code
-        self.sentence = message
+        self.message = message
         self.data = data
 
     def to_json(self) -> dict[str, object]:
         """Return the `error` object of the JSON-RPC response."""
-        error: dict[str, object] = {"code": self.code, "message": self.sentence}
+        error: dict[str, object] = {"code": self.code, "message": self.message}
         return error if self.data is None else error | {"data": self.data}
 
 
