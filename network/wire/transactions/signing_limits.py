@@ -44,7 +44,7 @@ class SetSigningLimits(Envelope, frozen=True, tag=25):
 
 
 class SetLimitSigners(Envelope, frozen=True, tag=29):
-    """A transaction that names the keys that may use the sender's signing limits, from level 9.
+    """A transaction that names the keys that may use the sender's signing limits.
 
     This transaction always requires the account's full signature threshold.
     """

@@ -70,9 +70,7 @@ def test_colocated_server_uses_books_certificate(network: Path, option: str, kin
     jobs = (network / "alarms" / "prometheus.yml").read_text().split("job_name")
     assert "certificates/books.crt" in jobs[-1]
     assert "127.0.0.1:8545" in jobs[-1]
-    exit_code, output = run_alarms_command(
-        network, "--only", "bank-a", f"--{kind}", "127.0.0.1:8545"
-    )
+    exit_code, output = run_alarms_command(network, "--only", "bank-a", option, "127.0.0.1:8545")
     assert exit_code == 1
     assert "no books service is being monitored" in output
 

@@ -37,11 +37,11 @@ def test_declined_decision_does_not_advise_paying_again():
     for decision in (
         s.decide(s.reviewer, payment, Ruling.LET_GO),
         s.decide(s.alice, payment, Ruling.CANCEL),
-        s.fetch_outcome(s.reviewer, split, RELEASE),
-        s.fetch_outcome(s.alice, split, CANCEL),
+        s.resolve(s.reviewer, split, RELEASE),
+        s.resolve(s.alice, split, CANCEL),
     ):
         advice = get_advice(RejectReason.DECLINED, decision)
         assert "still held" in advice
         assert "Do not pay again" in advice
-    capture = s.fetch_outcome(s.bob, s.authorize(s.alice, s.bob, 10), CAPTURE)
+    capture = s.resolve(s.bob, s.authorize(s.alice, s.bob, 10), CAPTURE)
     assert "authorization is still open" in get_advice(RejectReason.DECLINED, capture)

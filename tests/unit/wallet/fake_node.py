@@ -390,7 +390,7 @@ class FakeNode:
         known_ids = {receipt.outcome.id.hex() for receipt in self.ledger.receipts.values()}
         used = (
             []
-            if self.lags or self.pruned
+            if self.lags or (self.pruned and not self.pruned_at)
             else [payment_id for payment_id in ids if payment_id in known_ids]
         )
         return web.json_response({"used": used, "complete": not self.pruned})

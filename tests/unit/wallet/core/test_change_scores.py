@@ -2,54 +2,52 @@
 
 import pytest
 
-from tallystick.network.proofs.governance_records import ScoreRule
+from tallystick.network.proofs.aml_findings import DECISIONS
 from tallystick.wallet._api.governance import PlannedChange
 from tallystick.wallet.errors import NotSent
 from tests.unit.wallet.in_memory_wallet import InMemoryWallet
+
+ALLOW, REPORT, HOLD = map(DECISIONS.index, ("ALLOW", "REPORT", "HOLD"))
 
 
 async def plan_limit_change(memory_wallet: InMemoryWallet, **fields: str) -> PlannedChange:
     return await memory_wallet.plan_change({"limit": [{"asset": "EUR", "tier": 1, **fields}]})
 
 
-async def apply_score_rule(wallet: InMemoryWallet, **fields: str) -> ScoreRule | None:
+async def apply_score_rule(wallet: InMemoryWallet, **fields: str) -> list[tuple]:
+    """Settle a change, and return each row's threshold, actions and wait."""
     plan = await plan_limit_change(wallet, **fields)
     assert wallet.settle(plan) == [0]
-    return ScoreRule.from_limit(plan.transaction.limits[-1].limit_minor)
+    (limit_set,) = plan.transaction.limit_sets
+    return [(row.threshold, row.action, row.if_missing, row.wait_ms) for row in limit_set.rows]
 
 
 async def test_omitted_score_settings_keep_current_values() -> None:
-    wallet = InMemoryWallet(3)
-    assert await apply_score_rule(wallet, fraud_score="80 %") == ScoreRule(8_000, True, False, 50)
+    wallet = InMemoryWallet()
+    assert await apply_score_rule(wallet, fraud_score="80 %") == [(8_000, HOLD, ALLOW, 50)]
     strict = await apply_score_rule(wallet, no_score="Wait", score_within="20ms")
-    assert strict == ScoreRule(8_000, True, True, 20)
+    assert strict == [(8_000, HOLD, HOLD, 20)]
     record_only = await apply_score_rule(wallet, fraud_score="72,5%", high_score="note")
-    assert record_only == ScoreRule(7_250, False, True, 20)
-    assert await apply_score_rule(wallet, fraud_score="OFF") is None
-    assert await apply_score_rule(wallet, fraud_score="100") == ScoreRule(10_000, True, False, 50)
+    assert record_only == [(7_250, REPORT, HOLD, 20)]
+    assert await apply_score_rule(wallet, fraud_score="OFF") == []
+    assert await apply_score_rule(wallet, fraud_score="100") == [(10_000, HOLD, ALLOW, 50)]
 
 
 async def test_summary_describes_score_rule_and_review_limit() -> None:
-    wallet = InMemoryWallet(3)
+    wallet = InMemoryWallet()
+    rule = "hold if the fraud score is 80 % or more; allow without a result within 50 ms"
     first = await plan_limit_change(wallet, fraud_score="80 %")
-    assert " ".join(first.sentences) == (
-        "Holdable payments of EUR from accounts of tier 1 get a fraud score, for which nodes wait 50 ms. "
-        "A score of 80 % or more holds the payment for review; without a score the payment passes, from the next block on. "
-        "Currently no score is requested. No payment is held because of its score until review_limit is set."
+    assert first.sentences == (
+        "The network's rules for EUR, tier 1, from the next transaction on:",
+        f"  new: {rule}",
     )
     wallet.settle(first)
     summary = str(
-        await plan_limit_change(wallet, high_score="note", no_score="wait", people_decide="900.00")
+        await plan_limit_change(wallet, high_score="note", no_score="wait", review_limit="900.00")
     )
-    assert (
-        "A score of 80 % or more is only recorded; without a score the payment is held for review"
-        in summary
-    )
-    assert "Now: from 80 %: wait; no score within 50 ms: pass, since block 2." in summary
-    assert (
-        "Payments up to 900.00 EUR can be held for review; a larger payment is not held because of its score."
-        in summary
-    )
+    assert "new: report if the fraud score is 80 % or more; hold without a result" in summary
+    assert f"removed: {rule}" in summary
+    assert "at most 900.00 EUR in one payment released by a reviewer" in summary
 
 
 @pytest.mark.parametrize(
@@ -67,4 +65,4 @@ async def test_summary_describes_score_rule_and_review_limit() -> None:
 )
 async def test_invalid_score_settings_give_clear_error(fields: dict[str, str], cause: str) -> None:
     with pytest.raises(NotSent, match=cause):
-        await plan_limit_change(InMemoryWallet(3), **fields)
+        await plan_limit_change(InMemoryWallet(), **fields)

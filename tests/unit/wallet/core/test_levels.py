@@ -194,7 +194,7 @@ def test_every_level_has_feature_description() -> None:
 def test_nodes_that_support_level_are_reported_in_mixed_version_network(
     network: SmallNetwork,
 ) -> None:
-    new_release = {"release": "0.2.0", "level_newest": 2}
+    new_release = {"level_newest": 11}
     unreachable = NodeStatus("node-3", "", None, Unreachable("no answer"), None)
     nodes = [
         make_status(0, **new_release),
@@ -204,9 +204,9 @@ def test_nodes_that_support_level_are_reported_in_mixed_version_network(
         make_status(1000, role="observer"),
     ]
     level = build_network_level(nodes, MemberSet.from_genesis(network.genesis))
-    assert (level.level, level.newest, level.wanted, level.survives(2)) == (1, 2, 4, 0)
-    assert [node.name for node in level.knowing(2)] == ["node-0", "node-1"]
-    assert [node.knows for node in level.nodes] == [2, 2, 1, 0, 1]
+    assert (level.level, level.newest, level.wanted, level.survives(11)) == (10, 11, 4, 0)
+    assert [node.name for node in level.knowing(11)] == ["node-0", "node-1"]
+    assert [node.knows for node in level.nodes] == [11, 11, 10, 0, 10]
 
 
 def test_one_malicious_node_cannot_change_reported_level(network: SmallNetwork) -> None:

@@ -12,6 +12,7 @@ import pytest
 
 from localnet.waiting import TIMEOUT_S
 from tallystick.cli.account.history import _print_history, format_entry_line
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.statement_file import compute_asset_totals
 from tallystick.services.books.statements.historical_proofs.replay import generate_proofs
 from tallystick.wallet.blocking import BlockingWallet
@@ -28,8 +29,8 @@ QUICK = Timeouts(pause_s=0.01, pause_s_max=0.02, unreachable_s=0.5)
 
 
 @pytest.fixture
-def day():
-    return build_everyday_scenario()
+def day(request):
+    return build_everyday_scenario(getattr(request, "param", NEWEST))
 
 
 @pytest.fixture
@@ -210,6 +211,7 @@ async def test_incoming_stream_from_cursor_zero_starts_at_first_payment(alice):
         assert (await anext(payments)).id == first.id
 
 
+@pytest.mark.parametrize("day", [1], indirect=True)
 async def test_level_1_account_token_gets_no_receipts(harness, day):
     token = harness.customer(day.alice)
     async with Wallet(build_network_file(harness), None, day.alice.account, token) as wallet:

@@ -1,4 +1,4 @@
-"""A payee credential is sent beside a payment, except to a node that does not know the field."""
+"""A payee credential is sent beside a payment."""
 
 import pytest
 from aiohttp import web
@@ -11,22 +11,13 @@ from tests.unit.wallet.fake_node import FakeNode, settle_all
 __all__ = ["fake_cluster"]  # pytest fixture
 
 
-@pytest.mark.parametrize(
-    ("is_earlier_release", "expected"), [(False, [["B"], None]), (True, [["B"], None, None])]
-)
 async def test_credential_is_sent_only_inside_its_context_manager(
-    fake_cluster: FakeCluster,
-    monkeypatch: pytest.MonkeyPatch,
-    is_earlier_release: bool,
-    expected: list,
+    fake_cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     received, handle_submit = [], FakeNode._handle_submit
 
     async def record_credentials(node: FakeNode, request: web.Request) -> web.Response:
         received.append((await request.json()).get("payee_credentials"))
-        if is_earlier_release and received[-1]:
-            detail = "payee_credentials: Extra inputs are not permitted"
-            return web.json_response({"code": "BAD_REQUEST", "detail": detail}, status=400)
         return await handle_submit(node, request)
 
     monkeypatch.setattr(FakeNode, "_handle_submit", record_credentials)
@@ -34,4 +25,4 @@ async def test_credential_is_sent_only_inside_its_context_manager(
     with attach_payee_credential("B"):
         assert isinstance(await wallet.pay(fake_cluster.creditor, "4.00", "USD"), Settled)
     assert isinstance(await wallet.pay(fake_cluster.creditor, "5.00", "USD"), Settled)
-    assert received == expected
+    assert received == [["B"], None]

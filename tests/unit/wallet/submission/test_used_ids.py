@@ -2,7 +2,7 @@
 signs.
 """
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -156,8 +156,8 @@ async def test_nothing_is_sent_if_id_history_is_unreachable(cluster: FakeCluster
 async def test_gateway_finds_pruned_payment_in_its_database_while_books_service_is_down(
     cluster: FakeCluster,
 ) -> None:
-    async def run_query(*_: object) -> Lookup:
-        return indexed
+    async def run_query(query: Callable[..., object], *_: object) -> Lookup | set[bytes]:
+        return set() if query.__name__ == "select_indexed_ids" else indexed
 
     wallet, books = await make_wallet_with_books(cluster)
     id_ = (await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")).reference.id
