@@ -102,8 +102,6 @@ class QueriesMixin(BankQueriesMixin):
 
     async def _fetch_record(self, name: str) -> ProvenRecord:
         """Like `state_record`, for a record that stays in the wallet. It needs fewer signatures."""
-        if type(self).state_record is not QueriesMixin.state_record:  # a subclass supplies records
-            return await self.state_record(name)
         return await self._read_named_record(name, for_file=False)
 
     async def _read_named_record(self, name: str, *, for_file: bool) -> ProvenRecord:

@@ -140,7 +140,7 @@ _REFUND_ADVICE: Final[Mapping[RejectReason, str]] = {
     "`allow_hold` or --allow-hold to allow manual review. If it is still declined, contact your bank.",
     RejectReason.LIMIT_EXCEEDED: "Nothing was refunded. `tallystick account limits` shows what can "
     "still be sent. Repeat the refund later, or refund a part.",
-    RejectReason.CANCELLED: "Nothing was refunded. To refund after all, pass a new name.",
+    RejectReason.CANCELLED: "Nothing was refunded. To refund after all, use a new idempotency key.",
 }
 _STALE_ROLE: Final = (
     "This also happens if the new holder has other keys than [[role]] "

@@ -25,8 +25,9 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
 
 
 def test_limits_of_unknown_account_are_refused(net: RunningNetwork) -> None:
-    with net.blocking_wallet("central-bank") as governor, pytest.raises(NotSent) as refusal:
-        governor.limits("ab" * 20)
+    regulator = net.blocking_wallet("regulator", signer=net.signer("central-bank"))
+    with regulator, pytest.raises(NotSent) as refusal:
+        regulator.limits("ab" * 20)
     assert refusal.value.reason is RejectReason.UNKNOWN_ACCOUNT
 
 

@@ -466,7 +466,7 @@ async def test_deal_legs_in_two_assets_are_refunded_separately(
                     wallet_b.checker, party_b.account, structs.replace(line, **tampered_fields)
                 )
         for is_repeat in (False, True):
-            part = await wallet_b.refund(bond.place, "1", name="first")
+            part = await wallet_b.refund(bond.place, "1", idempotency_key="first")
             assert (part.amount, part.asset, part.settled_before) == (1, "BOND27", is_repeat)
         assert (await wallet_b.refund(bond)).amount == 2
         assert (await wallet_b.refund(replace(coupon, receipt=None))).amount == 7

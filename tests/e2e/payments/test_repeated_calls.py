@@ -91,7 +91,7 @@ class Actors:
 def payments_scenario(actors: Actors) -> Scenario:
     shop, settle_by_ms = actors["shop"], int(actors.deadline.timestamp() * 1_000)
     paid = yield Call("alice", "pay", shop, "9.00", "USD", id="pay", settle_by_ms=settle_by_ms)
-    yield Call("shop", "refund", paid, "2.00", name="part")
+    yield Call("shop", "refund", paid, "2.00", idempotency_key="part")
     yield Call("shop", "refund", paid)
     yield Call("alice", "pay", shop, "9000.00", "USD", id="large", expect="CAP_PER_PAYMENT")
     yield Call("alice", "pay_split", {shop: "1.00", actors["bank-b"]: "2.00"}, "USD", id="split")
@@ -132,7 +132,7 @@ def two_payers_scenario(actors: Actors) -> Scenario:
 def holds_scenario(actors: Actors) -> Scenario:
     terms, review = (actors["shop"], HELD_AMOUNT, "USD"), {"expect": "A_PERSON_DECIDES"}
     for actor, decision in (("bank-a", "release"), ("bank-a", "deny"), ("alice", "cancel")):
-        for name, option in (("may_wait", True), ("review_until", actors.deadline)):
+        for name, option in (("allow_hold", True), ("review_until", actors.deadline)):
             id_ = f"{decision}-{name}"
             held = yield Call("alice", "pay", *terms, id=id_, **{name: option}, **review)
             subject = held.reference.digest if decision == "deny" else held.reference
@@ -140,7 +140,7 @@ def holds_scenario(actors: Actors) -> Scenario:
 
 
 def cancelled_holds_scenario(actors: Actors) -> Scenario:
-    review = {"may_wait": True, "expect": "A_PERSON_DECIDES"}
+    review = {"allow_hold": True, "expect": "A_PERSON_DECIDES"}
     held = yield Call("alice", "pay_request", actors.make_request(HELD_AMOUNT), **review)
     yield Call("alice", "cancel", held, id="cancel-request")
     paid = yield Call("bank-b", "pay", actors["shop"], HELD_AMOUNT, "USD", id="to-refund")

@@ -105,7 +105,7 @@ async def test_order_status_follows_holds_and_refunds(
     assert (code, output["state"], output["refundable"]) == (0, "paid", "300.00")
     position = output["paid_by"]
 
-    assert await shop.refund(f"{position}-1", "50.00", name="line-1")  # a webhook-id
+    assert await shop.refund(f"{position}-1", "50.00", idempotency_key="line-1")  # a webhook-id
     assert await scenario.status(request) == ("paid", "0.00", "50.00", "0.00", "250.00")
     held_refund = await shop.refund(position, allow_hold=True)
     assert isinstance(held_refund, Interim)
@@ -114,7 +114,7 @@ async def test_order_status_follows_holds_and_refunds(
     with pytest.raises(Held):
         await shop.refund(position)
     with pytest.raises(RefundTooLarge) as exc_info:
-        await shop.refund(position, "0.01", name="line-2")
+        await shop.refund(position, "0.01", idempotency_key="line-2")
     assert (exc_info.value.code, exc_info.value.refundable) == ("REFUND_TOO_LARGE", 0)
     assert not exc_info.value.retryable
 

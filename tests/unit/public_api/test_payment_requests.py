@@ -122,20 +122,20 @@ async def test_partial_refunds_never_exceed_payment(network: RunningNetwork) -> 
         with pytest.raises(NotSent, match=r"only 12\.50 USD of this payment"):
             await checkout.shop.refund(payment, "12.51")
 
-        first = await checkout.shop.refund(payment, "5.00", name="line-1")
+        first = await checkout.shop.refund(payment, "5.00", idempotency_key="line-1")
         assert isinstance(first, Settled)
-        repeated = await checkout.shop.refund(payment, "5.00", name="line-1")
+        repeated = await checkout.shop.refund(payment, "5.00", idempotency_key="line-1")
         assert isinstance(repeated, Settled)
         assert repeated.settled_before
         with pytest.raises(NotSent, match="under this key"):
-            await checkout.shop.refund(payment, "6.00", name="line-1")
+            await checkout.shop.refund(payment, "6.00", idempotency_key="line-1")
 
         async with network.wallet("bank-b") as colleague:
             with pytest.raises(NotSent, match="requires the text of the payment request"):
-                await colleague.refund(payment, "4.00", name="line-2")
+                await colleague.refund(payment, "4.00", idempotency_key="line-2")
             results = await asyncio.gather(
-                checkout.shop.refund(payment, "4.00", name="line-2"),
-                colleague.refund(payment, "4.00", name="line-3", request=text),
+                checkout.shop.refund(payment, "4.00", idempotency_key="line-2"),
+                colleague.refund(payment, "4.00", idempotency_key="line-3", request=text),
                 return_exceptions=True,
             )
         assert sorted(type(result).__name__ for result in results) == ["RefundTooLarge", "Settled"]
@@ -161,13 +161,13 @@ async def test_refunding_fully_refunded_payment_reports_already_settled(
         await checkout.customer.pay_request(str(checkout.shop.request("3.00", "USD", "order-1004")))
         payment = await checkout.next()
         for name in ("line-1", "line-2"):
-            last = await checkout.shop.refund(payment, "1.50", name=name)
+            last = await checkout.shop.refund(payment, "1.50", idempotency_key=name)
         remainder = await checkout.shop.refund(payment)
         assert isinstance(last, Settled)
         assert isinstance(remainder, Settled)
         assert (remainder.settled_before, remainder.height) == (True, last.height)
         with pytest.raises(NotSent, match=r"only 0\.00 USD of this payment"):
-            await checkout.shop.refund(payment, name="line-3")
+            await checkout.shop.refund(payment, idempotency_key="line-3")
 
 
 async def test_partial_refund_without_idempotency_key_is_not_mistaken_for_full_refund(
@@ -182,7 +182,7 @@ async def test_partial_refund_without_idempotency_key_is_not_mistaken_for_full_r
         ) as exc_info:
             await checkout.shop.refund(payment)
         assert "idempotency_key=" in exc_info.value.hint
-        remainder = await checkout.shop.refund(payment, name="rest")
+        remainder = await checkout.shop.refund(payment, idempotency_key="rest")
         assert isinstance(remainder, Settled)
         assert str(remainder.amount) == "2.00"
 

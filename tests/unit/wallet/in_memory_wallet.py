@@ -25,7 +25,7 @@ class InMemoryWallet(Wallet):
         network = NetworkFile("town", self.play.ledger.genesis, (dummy_endpoint,))
         super().__init__(network, LocalSigner(bytes([1]) * 32), now_ms=lambda: self.play.time_ms)
 
-    async def state_record(self, name: str) -> ProvenRecord:
+    async def _read_named_record(self, name: str, *, for_file: bool) -> ProvenRecord:
         ledger, key = self.play.ledger, parse_record_name(name)
         account = ledger.accounts.get(key.removeprefix(b"account/"))
         value = account.encode() if account is not None else ledger.records.get(key)
