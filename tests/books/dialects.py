@@ -24,6 +24,7 @@ DIALECT_TESTS = tuple(
         "database/generations/",
         "database/queries/test_query_plans.py",
         "database/store/",
+        "database/test_earlier_releases.py",
         "database/test_migration_runner.py",
         "database/test_upgrade_confirmation.py",
         "fraud/screening/test_hit_batches.py::test_restore",
