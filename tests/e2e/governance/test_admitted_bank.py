@@ -25,7 +25,13 @@ from msgspec import structs
 from web3 import Web3
 
 import tallystick.web3
-from localnet.gateway import BOOKS_PATH_SETTINGS, LocalGateway, index_blocks, set_up_gateways
+from localnet.gateway import (
+    BOOKS_PATH_SETTINGS,
+    LocalGateway,
+    index_blocks,
+    open_store,
+    set_up_gateways,
+)
 from localnet.network import (
     ChildProcess,
     LocalNetwork,
@@ -43,6 +49,7 @@ from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.server.auth.tokens import Scope
+from tallystick.services.database.generations.table_generations import initialize_books
 from tallystick.services.fraud.validator_access import ValidatorAccess
 from tallystick.services.personal_data.payee_entry import build_payee
 from tallystick.testing import RunningNetwork
@@ -382,6 +389,12 @@ def plan_gateway(network: LocalNetwork, name: str, bics: dict[str, str]) -> Loca
     return LocalGateway(network, name, books_template=shard, bics=bics)
 
 
+async def start_shard(config: Path) -> None:
+    async with open_store(config) as books:
+        await books.database.write_durably(initialize_books, books.genesis)
+    await index_blocks(config, 1)
+
+
 def wait_for_message(gateway: LocalGateway, folder: str, *texts: str) -> None:
     def read_messages() -> list[str]:
         return [path.read_text() for path in gateway.place(folder).glob("*.xml")]
@@ -400,8 +413,7 @@ def test_running_gateway_exchanges_payments_with_admitted_banks_shard(
     newcomer = plan_gateway(GrowingNetwork(bank), bank.name, bics)
     for gateway in founder, newcomer:
         request.addfinalizer(gateway.stop)
-    # The shard is assigned before the admission.
-    asyncio.run(index_blocks(newcomer.books_template / "books.toml", 1))
+    asyncio.run(start_shard(newcomer.books_template / "books.toml"))  # before the admission
     set_up_gateways(founder)
     founder.start()
     bank.admit()

@@ -13,11 +13,12 @@ from typer.testing import CliRunner
 from tallystick import LocalSigner, Rejected
 from tallystick.__main__ import app
 from tallystick.cli.bank import recovery
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs import bank_records
 from tallystick.network.proofs.governance_records import APPOINTMENT
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import TwoAbove
-from tests.networks import run_network
+from tests.networks import run_network, sending_at_any_level
 
 GOVERNOR = "--as central-bank"
 READING_GOVERNOR = f"{GOVERNOR} --token-file governor.jwt"
@@ -30,20 +31,17 @@ def run_cli(command, exit_code=0):
     return result
 
 
-@pytest.fixture(scope="module")
-def running(tmp_path_factory) -> Iterator:
-    with run_network(tmp_path_factory.mktemp("recovery") / "network", members=1) as network:
-        with chdir(network.folder):
-            scopes = "--scope submit --scope read:own --scope read:all"
-            command = f"network token . --subject governor --participant central-bank {scopes}"
-            Path("governor.jwt").write_text(run_cli(command).stdout)
-        yield network
-
-
 @pytest.fixture
-def network(running) -> Iterator:
-    with chdir(running.folder):
-        yield running
+def network(tmp_path, request) -> Iterator:
+    level = getattr(request, "param", NEWEST)
+    with (
+        run_network(tmp_path / "network", members=1, level=level) as network,
+        chdir(network.folder),
+    ):
+        scopes = "--scope submit --scope read:own --scope read:all"
+        command = f"network token . --subject governor --participant central-bank {scopes}"
+        Path("governor.jwt").write_text(run_cli(command).stdout)
+        yield network
 
 
 def open_account(network, bank, signer):
@@ -71,12 +69,13 @@ def test_doctor_reports_a_pending_change_of_endorser(network):
     assert diagnose().endswith("has objected in advance")
 
 
-def test_thief_cannot_issue_after_recovered_keys_revoke_the_grants(network, monkeypatch):
-    monkeypatch.setattr(bank_records, "RECOVERY_DELAY_MS", 0)  # the node runs in this process
-    thief_signer, payee = LocalSigner.generate(), network.account("bank-a")
+def recover_from_theft(network, thief_signer):
+    """Let a thief with bank-c's root keys grant itself roles, recover the keys, and return the
+    thief's account.
+    """
+    payee = network.account("bank-a")
     thief = open_account(network, "bank-c", thief_signer)
     new_key = network.signer("bank-d").key.hex()
-    new_root = "--as bank-d --token-file tokens/bank-c.jwt"
     run_cli(f"bank change-asset EUR --issuer bank-c {GOVERNOR}")
     run_cli("bank recovery appoint-endorser bank-b --as bank-c")
     run_cli("bank recovery object --as bank-c")
@@ -90,7 +89,18 @@ def test_thief_cannot_issue_after_recovered_keys_revoke_the_grants(network, monk
         for role in ("account-opener", "attester", "limit-author"):
             assert stolen_root.assign_bank_role(role, thief)
         assert stolen_root.set_reviewers([thief], {"USD": "5.00"})
-    assert "recovery revoke" in run_cli(f"bank recovery complete bank-c {GOVERNOR}").stderr
+    run_cli(f"bank recovery complete bank-c {GOVERNOR}")
+    return thief
+
+
+@pytest.mark.parametrize("network", [7], indirect=True)
+def test_bank_revokes_the_grants_that_survived_a_recovery_at_level_7(network, monkeypatch):
+    monkeypatch.setattr(bank_records, "RECOVERY_DELAY_MS", 0)  # the node runs in this process
+    thief_signer, payee = LocalSigner.generate(), network.account("bank-a")
+    new_root = "--as bank-d --token-file tokens/bank-c.jwt"
+    with sending_at_any_level():
+        thief = recover_from_theft(network, thief_signer)
+    network.raise_level(NEWEST)
 
     with monkeypatch.context() as patch:
         patch.setattr(recovery, "sys", TERMINAL)
