@@ -541,7 +541,8 @@ def test_setup_restores_the_gateways_switches(banks) -> None:
     alpha.edit("hold_back_hits = true", "hold_back_hits = false", "iso/iso.toml")
     alpha.edit("safe_refunds = true", "hand_over = false", "iso/iso.toml")
     alpha.edit("directory = true", "", "iso/iso.toml")
-    alpha.set_up()
+    assert alpha.set_up(code=3)["status"] == "awaiting_confirmation"
+    alpha.set_up("--hub-certified")
     assert tomllib.loads(path.read_text()) == original
 
 
