@@ -55,7 +55,7 @@ _PRINTING: Final = threading.Lock()
 
 
 class ProductionDemo(production_day.ProductionDay):
-    """Shows the `bank` commands of each bank. The `consortium` demo shows the founding."""
+    """Shows the `bank` commands of each bank."""
 
     headline = "two banks run as in production, and reconcile a business day"
 

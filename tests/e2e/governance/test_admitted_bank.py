@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, chdir
 from dataclasses import dataclass
 from pathlib import Path
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import aiohttp
 import pytest
@@ -417,7 +417,10 @@ def test_running_gateway_exchanges_payments_with_admitted_banks_shard(
     set_up_gateways(founder)
     founder.start()
     bank.admit()
-    set_up_gateways(newcomer)
+    # The network's folder can issue tokens only for founders.
+    hub_token = issue_token(network, bank.number, Scope.GATEWAY, Scope.OUTBOX)
+    with patch("localnet.gateway.issue_access_token", return_value=Mock(token=hub_token)):
+        set_up_gateways(newcomer)
     newcomer.start()
     pairs = (founder, newcomer), (newcomer, founder)
     for gateway, partner in pairs:

@@ -15,8 +15,13 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from demos.disaster import back_up_keys, destroy_disk, find_missing_receipts, wait_until_listening
 from localnet.bulk_client import load_root_wallet
+from localnet.disaster import (
+    back_up_keys,
+    destroy_disk,
+    find_missing_receipts,
+    wait_until_listening,
+)
 from localnet.network import LocalNetwork, tallystick_command
 from localnet.releases import (
     find_release_unavailable_reason,

@@ -6,9 +6,9 @@ import asyncio
 import json
 import subprocess
 
-from demos.plaintext_search import find_plaintext_values
 from localnet.bulk_client import load_root_signer
 from localnet.network import LocalNetwork, tallystick_command
+from localnet.plaintext_search import find_plaintext_values
 from localnet.waiting import TIMEOUT_S
 from tallystick.node.storage.key_sources import create_key_file
 from tallystick.node.storage.keyring import read_keyring_header

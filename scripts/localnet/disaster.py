@@ -1,4 +1,4 @@
-"""Destroys validators' disks and looks for lost receipts, for the `recovery` demo and tests."""
+"""Destroys validators' disks and looks for lost receipts."""
 
 import json
 import shutil
