@@ -26,6 +26,7 @@ from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.message_lookup import StoredMessages
 from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.services.iso.reports.outbox import NotificationOutbox
+from tallystick.services.iso.store.own_accounts import OwnAccounts
 from tallystick.services.personal_data import vault
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER, BIRCH
@@ -38,13 +39,13 @@ BUDGETS = {
     "folder": {
         "receive": (2, 1, 0, 19, 3, 0, 5),
         "deliver": (1, 1, 1, 16, 0, 3, 5),
-        "notify": (1, 1, 1, 18, 0, 3, 5),
+        "notify": (1, 1, 1, 17, 0, 3, 5),
     },
     "https": {
         "receive": (2, 1, 0, 19, 3, 0, 5),
         "deliver": (1, 1, 0, 12, 0, 0, 2),
-        "notify": (1, 1, 0, 16, 0, 0, 2),
-        "fetch": (3, 1, 1, 29, 0, 0, 5),
+        "notify": (1, 1, 0, 15, 0, 0, 2),
+        "fetch": (3, 1, 1, 28, 0, 0, 5),
     },
 }
 """The `KINDS` of each stage, by channel. Each file adds one fsync."""
@@ -68,7 +69,7 @@ class PayeeStages:
             WRITER,
             pytest.fail,
             birch.offers.gate,
-            birch.own_accounts,
+            OwnAccounts(BIRCH, frozenset({self.payee.account})),
             clock,
         )
         stored = StoredMessages(birch.vault, BIRCH, self.payee.account)
