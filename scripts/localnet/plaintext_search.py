@@ -1,8 +1,8 @@
 """Searches copied files for known values, to show what a thief could read.
 
 Each value is searched for as raw bytes and as hex, in file contents and file names. An empty result
-proves little on its own, so the demo also runs the search on a decrypted copy, where it must find
-everything.
+proves little on its own, so a test should also run the search on a decrypted copy, where it must
+find everything.
 """
 
 from collections.abc import Iterable
