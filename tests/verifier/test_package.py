@@ -234,7 +234,7 @@ const bank = await open("tallystick-demo", { as: "bank-a" });
 const [key, paid, ofOldKey, ofNewKey] = process.argv.slice(2);
 const genesis = readFileSync("tallystick-demo/genesis.json");
 const says = (status, said) => async () => ({ status, bytes: new TextEncoder().encode(JSON.stringify(said)) });
-const [replaced, older, lagging] = [says(200, { keys: [key], threshold: 1 }), says(404, {}), says(503, { code: "NOT_READY" })];
+const [replaced, missing, lagging] = [says(200, { keys: [key], threshold: 1 }), says(404, {}), says(503, { code: "NOT_READY" })];
 let questions = 0;
 const asked = (node, answer) => (method, path, body) => (path.endsWith("/keys") ? (questions++, answer ?? node) : node)(method, path, body);
 const behind = (...answers) => new Network({ genesis, nodes: bank.nodes.map((node, at) => asked(node, answers[at])), secret: bank.secret });
@@ -247,9 +247,9 @@ said.newKey = [await told(later.payRequest(ofNewKey)), await told(later.confirmR
 said.oldKey = await told(later.payRequest(ofOldKey));
 said.paidBefore = await told(later.payRequest(paid));
 said.oneLies = await told(behind(replaced).confirmRequest(ofNewKey));
-said.older = await told(behind(older, older, older, older).confirmRequest(ofOldKey));
-said.oneKnows = await told(behind(older, older, older, replaced).payRequest(ofOldKey));
-said.tooFew = await told(behind(older, ...Array(3).fill(says(500, {}))).payRequest(ofOldKey));
+said.missing = await told(behind(missing, missing, missing, missing).confirmRequest(ofOldKey));
+said.oneKnows = await told(behind(missing, missing, missing, replaced).payRequest(ofOldKey));
+said.tooFew = await told(behind(missing, ...Array(3).fill(says(500, {}))).payRequest(ofOldKey));
 let asks = 0;
 said.caughtUp = await told(behind(...Array(4).fill(() => (asks++ < 4 ? lagging() : replaced()))).confirmRequest(ofNewKey));
 said.denied = await told(behind(...Array(4).fill(says(401, { code: "UNAUTHENTICATED" }))).payRequest(ofOldKey));
@@ -271,7 +271,7 @@ def test_payee_credential_is_verified_against_current_quorum_keys(
         "oldKey": "BAD_SIGNATURE",
         "paidBefore": True,
         "oneLies": "BAD_SIGNATURE",
-        "older": "bank-b",
+        "missing": "unknown",
         "oneKnows": "unknown",
         "tooFew": "unknown",
         "caughtUp": "bank-b",
@@ -417,7 +417,7 @@ const customer = await open("tallystick-demo", { as: "bank-a", account, token })
 const told = (call) => call.then((each) => [each.status, each.reason, each.before], (error) => error instanceof OutcomeUnknown ? "unknown" : `${error}`);
 const held = await customer.payRequest(text, null, { mayWait: true });
 console.log(JSON.stringify({
-  first: await told(Promise.fetch_outcome(held)),
+  first: await told(Promise.resolve(held)),
   repeated: await told(customer.payRequest(text, null, { mayWait: true })),
   withoutConsent: await told(customer.payRequest(text)),
   impatient: await told(customer.waitForOutcome(held, { timeoutMs: 0 })),
@@ -545,7 +545,7 @@ def test_credential_is_sent_despite_overload(app: Path, network: RunningNetwork)
     assert json.loads(output) == ["SETTLED", [str(credential)]]
 
 
-LEVEL_SCRIPT = """
+GUARD_SCRIPT = """
 import { readFileSync } from "node:fs";
 import { Network, open } from "tallystick";
 const bank = await open("tallystick-demo", { as: "bank-a" });
@@ -570,8 +570,8 @@ console.log(JSON.stringify([statuses, refusal.code, refusal.message, statusCount
 def test_older_network_gets_only_transfers_until_it_is_raised(
     app: Path, network: RunningNetwork
 ) -> None:
-    (app / "level.js").write_text(LEVEL_SCRIPT)
-    output = run_command("node", "level.js", network.account("bank-b").hex(), folder=app)
+    (app / "guard.js").write_text(GUARD_SCRIPT)
+    output = run_command("node", "guard.js", network.account("bank-b").hex(), folder=app)
     statuses, code, message, lookups = json.loads(output)
     assert (statuses, code, lookups) == (["SETTLED"] * 4, "NOT_AT_THIS_LEVEL", 1)
     assert describe_required_upgrade(9) in message
