@@ -11,7 +11,7 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import FinalOutcome, Outcome
 from tallystick.wallet.core.signed_transaction import Signed, encode_signed
-from tallystick.wallet.errors import WalletError
+from tallystick.wallet.errors import NotSent, WalletError
 
 
 class CommandWallet(Wallet):
@@ -32,7 +32,11 @@ class CommandWallet(Wallet):
         transaction that is not sent in bulk goes through this method.
         """
         SENT_RECORD.references.append(signed.reference)
-        return await super()._submit_with_retries(signed, *args, **kwargs)
+        try:
+            return await super()._submit_with_retries(signed, *args, **kwargs)
+        except NotSent:
+            SENT_RECORD.references.remove(signed.reference)
+            raise
 
     async def submit_many(
         self, transactions: Sequence[Signed | Transaction], **options: Any
