@@ -22,6 +22,7 @@ from tallystick.node.config import load_config
 from tallystick.node.node_keys import locate_token_key
 from tallystick.node.storage.key_files import read_storage_key_id
 from tallystick.testing import RunningNetwork, free_base_port
+from tallystick.wallet.core.required_level import describe_required_upgrade
 from tallystick.wallet.reads.node_reader import Reader
 from tests.networks import read_status, run_network
 from tests.unit.public_api.validator_commands import (
@@ -170,11 +171,11 @@ def test_lifting_the_limit_needs_the_governor_and_confirmation(network: RunningN
     assert run_cli(network, "central-bank", "members", "lift-limit", "--yes")[0] == 0
 
 
-def test_rotation_needs_level_7_and_works_with_raft(tmp_path: Path) -> None:
+def test_rotation_needs_required_level_and_works_with_raft(tmp_path: Path) -> None:
     with run_network(
         tmp_path / "network", members=2, engine="raft", parameters=PARAMETERS, level=6
     ) as network:
-        assert "requires protocol level 7" in rotate(network, "bank-a")[1]["error"]["sentence"]
+        assert rotate(network, "bank-a")[1]["error"]["sentence"] == describe_required_upgrade(6)
         network.raise_to_latest_level()
         for name in network.running:
             assert rotate(network, name)[0] == 0

@@ -56,6 +56,14 @@ class FoundedNetwork(NetworkRunner):
     def start_node(self, name: str) -> None:
         self._start(name, compose_node, self.config(name))
 
+    def advance_launch(self) -> bool:
+        """Let each founder take its next steps, and return whether all of them have finished."""
+        launch = ["network", "launch", str(self.root / "exchange"), "--no-start", "--timeout=0"]
+        results = [
+            CliRunner().invoke(app, [*launch, f"--folder={self.root / name}"]) for name in BANKS
+        ]
+        return all(result.exit_code == 0 for result in results)
+
     def config(self, name: str) -> Path:
         return self.root / name / "node" / "node.toml"
 
@@ -111,6 +119,7 @@ def network(tmp_path: Path):
         for name in BANKS:
             network.start_node(name)
         network._run_coroutine(network._wait_for_first_block())
+        wait_until(network.advance_launch, "the founders did not finish the launch")
         network._books["b"] = network._run_coroutine(start_books(tmp_path / "b/books/books.toml"))
         yield network
     finally:

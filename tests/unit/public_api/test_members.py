@@ -17,7 +17,7 @@ from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.core.required_level import REQUIRED_LEVEL
 from tallystick.wallet.transport.network_file import EndpointEntry
-from tests.networks import NetworkAtLevel, read_status
+from tests.networks import NetworkAtLevel
 from tests.unit.public_api.validator_commands import read_epochs, wait_for_epoch
 
 OLD_ID, SPARE_ID = 1, 501
@@ -108,6 +108,7 @@ def test_bank_with_lost_disk_rejoins_under_spare_id(tmp_path: Path, level: int) 
         network.stop_node("bank-b")
         add_spare_to_network_file(network, prepared)
         network.raise_to_latest_level()
-        assert read_status(network, "bank-b-spare").level == REQUIRED_LEVEL
+        with network.blocking_wallet("bank-c") as reader:
+            assert reader.level().level == REQUIRED_LEVEL
     finally:
         network.close()
