@@ -118,7 +118,9 @@ def test_gateway_works_on_shard_restored_from_full_backup(
         network.start_books()
 
         async def send_through_gateway(bank: str) -> list[str]:
-            async with run_gateway(network.gateways[bank].folder, books=config) as gateway:
+            settings = network.copy_gateway(tmp_path / bank, bank) / "iso.toml"
+            settings.write_text(settings.read_text().replace('"books.toml"', f'"{config}"'))
+            async with run_gateway(settings.parent) as gateway:
                 assert await gateway.answers(*map(build_message, uetrs)) == ["ACSC", "PDNG"]
                 return await gateway.resolve(uetrs[0], is_paid=True)
 
