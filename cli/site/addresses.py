@@ -6,6 +6,7 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.founding.options import Folder, PasswordFile, ask_password, exit_on_error
+from tallystick.cli.operator_support.upgrade_plan import EXIT_WAITING
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import show_json
 from tallystick.deploy.site.move import move_party
@@ -28,7 +29,7 @@ def move(
     be signed with your root keys. If your root keys are offline, the command waits until
     setup-approval.json is signed. On timeout, the command exits with 3. Run it again to resume.
     """
-    from tallystick.cli.bank.setup_command import EXIT_WAITING, run_setup
+    from tallystick.cli.bank.setup_command import run_setup
     from tallystick.deploy.bank.reconciliation import SetupRequest
 
     def set_up_bank(bank_folder: Path) -> None:

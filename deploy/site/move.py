@@ -14,7 +14,6 @@ from tallystick.common.errors import OperationalError
 from tallystick.common.terminal_output import print_warning
 from tallystick.deploy.bank.layout import SETTINGS_FILE, BankFolder
 from tallystick.deploy.bank.setup_approval import SetupApproval
-from tallystick.deploy.bank.upgrade_step import require_confirmed_bank
 from tallystick.deploy.founding.exchange import NETWORK_FILE, OPERATORS_FILE, write_json
 from tallystick.deploy.founding.party_folder import LOOPBACK, PartyFolder
 from tallystick.deploy.onboarding.add_peer import reload_node
@@ -63,6 +62,8 @@ def move_party(
         raise OperationalError(f"other parties cannot reach you at {host}")
     party = PartyFolder.load(folder)
     if BankFolder(party.path).gateway_config.exists():
+        from tallystick.deploy.bank.upgrade_step import require_confirmed_bank
+
         require_confirmed_bank(party.path)  # or set-up would only show its plan
     site = _Site(party, host)
     node_file = find_settings_file(party.path, "node")

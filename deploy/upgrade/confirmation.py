@@ -8,7 +8,7 @@ from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.upgrade.plan import UpgradePlan
 from tallystick.deploy.upgrade.unread_rejections import list_unread_rejections
-from tallystick.services.books.backup.key_reconciliation import prepare_databases
+from tallystick.services.books.app.migration import migrate_open_databases
 from tallystick.services.database.migration_runner import (
     has_pending_migrations,
     require_stopped_services,
@@ -28,7 +28,7 @@ async def confirm_upgrade(books: Books, plan: UpgradePlan) -> None:
         _require_stopped_gateway(plan.gateway_folder)
         await books.database.write(require_stopped_services)
     await _require_current_plan(books, plan)
-    await prepare_databases(books)
+    await migrate_open_databases(books)
     await books.database.write_durably(record_confirmation, unix_ms())
 
 

@@ -46,7 +46,7 @@ async def migrate_standalone_bank(
     for whatever would keep the gateway from starting.
     """
     settings = load_config(config)
-    books, plan = open_books_reader(settings, config), None
+    books = open_books_reader(settings, config)
     try:
         if gateway_file is None:
             await books.database.write(require_confirmation)
@@ -58,13 +58,13 @@ async def migrate_standalone_bank(
                     plan = await _build_plan(wallet, books, gateway)
                 show(plan)
                 _require_switches(gateway, gateway_file)
-                if not hub_certified:
-                    return plan
-                await confirm_upgrade(books, plan)
+                if hub_certified:
+                    await confirm_upgrade(books, plan)
+                return plan
     finally:
         await books.database.close()
     await migrate_databases(settings, config)
-    return plan
+    return None
 
 
 def _require_switches(gateway: IsoConfig, file: Path) -> None:

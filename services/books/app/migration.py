@@ -1,4 +1,4 @@
-"""The explicit migration of a bank's databases, which `books migrate` runs."""
+"""The explicit migration of a bank's databases, which `books migrate` and an upgrade run."""
 
 from contextlib import closing
 from pathlib import Path
@@ -17,8 +17,13 @@ async def migrate_databases(settings: BooksConfig, config: Path) -> None:
     books = open_books_reader(settings, config)
     try:
         with closing(open_vault(settings, config)) as vault:
-            await prepare_databases(Books(books.database, books.genesis, vault=vault))
-        await books.database.write_durably(create_lease_table)
-        await widen_numbers(books.database)
+            await migrate_open_databases(Books(books.database, books.genesis, vault=vault))
     finally:
         await books.database.close()
+
+
+async def migrate_open_databases(books: Books) -> None:
+    """Like `migrate_databases`, for `books` with its vault. Repeat it after an interruption."""
+    await prepare_databases(books)
+    await books.database.write_durably(create_lease_table)
+    await widen_numbers(books.database)
