@@ -68,7 +68,8 @@ def send_messages(
     pays twice.
 
     Exit codes: 0 if the payment settled or the query was answered, 1 if the message was rejected or
-    not accepted, 3 if it is still pending. To check a pending message, submit the file again.
+    not accepted, 3 if it is still pending or its funds are blocked. To check a pending message,
+    submit the file again. Only RJCT allows a refund: after an admi.002, request the status.
     """
     BOOKS.require()
     from tallystick.hub import MessageRefused, StatusUnknown
@@ -85,9 +86,9 @@ def send_messages(
         advice = "it is safe to resend the file, which is paid at most once"
         typer.echo(f"error: {error}; {advice}", err=True)
         raise typer.Exit(EXIT_PENDING) from None
-    if "<TxSts>RJCT<" in response:
+    if "<TxSts>RJCT<" in response or "<RjctgPtyRsn>" in response:
         raise typer.Exit(EXIT_REJECTED)
-    if "<TxSts>PDNG<" in response:
+    if "<TxSts>PDNG<" in response or "<TxSts>BLCK<" in response:
         raise typer.Exit(EXIT_PENDING)
 
 
