@@ -1,4 +1,4 @@
-"""The commented rule file that `tallystick fraud rules init` writes.
+"""The commented rule file that `tallystick bank setup` writes.
 
 Its amounts are fractions of the legal reporting threshold, so it suits any currency.
 """

@@ -16,7 +16,6 @@ from tests.books.reviewers import REVIEWER_KEYS
 
 DOCS = Path(__file__).resolve().parents[3] / "docs"
 GUIDE = (DOCS / "guides/set-up-compliance.md").read_text()
-OFFICER = f"--officer anna={LocalSigner(bytes(range(32))).key.hex()}"
 PASSWORD = "a long password"
 SETTINGS = """
 books = "books/books.toml"

@@ -124,8 +124,8 @@ def check_blocked_amount_cannot_be_spent(names: dict[str, str]) -> None:
 def store_level_3_score_rule(net: RunningNetwork, governor: BlockingWallet) -> None:
     """Set rule R28, which covers only payments that allow a hold, in the form of level 3."""
     limits = (
-        NewLimit(R28, "USD", 1, ScoreRule(7_500, none_waits=True).limit, 0, ZERO),
         NewLimit(MANUAL_REVIEW_RULE, "USD", 1, 50_000_00, 0, ZERO),
+        NewLimit(R28, "USD", 1, ScoreRule(7_500, none_waits=True).limit, 0, ZERO),
     )
     envelope = build_envelope(
         Terms.of(net.file.genesis), net.account("central-bank"), bytes(range(32)), unix_ms(), 60_000

@@ -34,7 +34,9 @@ def test_authority_recalls_reserved_funds_and_seizes_them(net: RunningNetwork) -
         net.blocking_wallet("bank-a") as bank,
         net.blocking_wallet("central-bank") as authority,
     ):
-        assert authority.apply_change({"role": [{"role": "freeze-authority", "holder": "central-bank"}]})
+        assert authority.apply_change(
+            {"role": [{"role": "freeze-authority", "holder": "central-bank"}]}
+        )
         assert authority.set_reviewers([reviewer.account], {})
         authorized = holder.authorize(shop, "300.00", "USD")
         assert bank.restrict(holder.account, RestrictionFlag.REVIEW)
@@ -125,7 +127,9 @@ def test_rules_with_same_number_have_distinct_labels(net: RunningNetwork) -> Non
         "threshold": "1.00",
     }
     with net.blocking_wallet("central-bank") as governor:
-        assert governor.apply_change({"rule": [rule | {"per": period} for period in ("day", "month")]})
+        assert governor.apply_change(
+            {"rule": [rule | {"per": period} for period in ("day", "month")]}
+        )
     net.fund(net.account("bank-a"), "2.00")
     output = run_wallet_command(
         "pay", net.account("bank-b").hex(), "2.00", "USD", "--as", "bank-a", "--network", net.folder

@@ -112,7 +112,8 @@ async def test_denied_and_cancelled_payments_release_funds(harness: ReviewHarnes
         assert isinstance(await bank.deny(denied), Settled)
         assert isinstance(await alice.cancel(cancelled), Settled)
         outcomes = [
-            await alice.wait_for_outcome(payment, timeout_s=TIMEOUT_S) for payment in (denied, cancelled)
+            await alice.wait_for_outcome(payment, timeout_s=TIMEOUT_S)
+            for payment in (denied, cancelled)
         ]
         assert [type(outcome) for outcome in outcomes] == [Rejected, Rejected]
         assert [outcome.reason for outcome in outcomes] == [
@@ -233,7 +234,9 @@ def test_payment_settles_only_with_low_fraud_score(harness: ReviewHarness, monke
 
 async def test_unreviewed_payment_expires(harness: ReviewHarness, clock: VirtualClock) -> None:
     async with harness.net.wallet("bank-a", harness.account, harness.alice) as alice:
-        held = await alice.pay(harness.shop, "300.00", "USD", allow_hold=True, valid_for_s=LIFETIME_S)
+        held = await alice.pay(
+            harness.shop, "300.00", "USD", allow_hold=True, valid_for_s=LIFETIME_S
+        )
     assert isinstance(held, Interim)
     clock.advance(LIFETIME_S)
     async with harness.net.wallet("bank-a") as bank:

@@ -13,7 +13,6 @@ import pytest
 from msgspec.structs import replace
 
 from localnet.waiting import TIMEOUT_S, wait_until, wait_until_async
-from tests.books.reviewers import REVIEWER_KEYS, REVIEWERS
 from tallystick import BlockingWallet, Wallet
 from tallystick.deploy.credentials import tokens
 from tallystick.deploy.site.files import edit_settings
@@ -26,6 +25,7 @@ from tallystick.wallet.core.marker_transactions import build_marker
 from tallystick.wallet.core.outcomes import Interim, Rejected, Settled
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.submission.attached_credential import attach_payee_credential
+from tests.books.reviewers import REVIEWER_KEYS, REVIEWERS
 from tests.e2e.compliance.screening_files import KEY, write_service_files
 from tests.networks import run_network
 from tests.unit.network.iso20022.samples import UETR

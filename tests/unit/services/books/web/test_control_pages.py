@@ -17,6 +17,7 @@ from tallystick.services.books.compliance.controls import documents as control_d
 from tallystick.services.books.compliance.controls.pages import USAGE
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.page_client import PageClient, PagesHarness
+from tests.books.reviewers import start_log, submit_with_both_signatures
 from tests.books.settlement import ORDER
 from tests.unit.services.books.web.fake_bank import FakeBank, controls_path
 
@@ -32,7 +33,8 @@ def bank(tmp_path_factory):
         tmp_path_factory.mktemp("controls"), fake_bank.fake_ledger, submitter=fake_bank
     )
     fake_bank.harness.app[USAGE] = fake_bank.usage
-    with fake_bank.harness:
+    with fake_bank.harness as harness:
+        harness.run(harness.database.write(start_log, harness.vault, ALDER))
         yield fake_bank
 
 
@@ -134,12 +136,16 @@ def test_amount_is_released_only_after_all_screening_hits_are_cleared(bank):
     path, first_alert, digest = bank.hit(payer, "Oskel Varnok", 100_00)
     _, second_alert, _ = bank.hit(payer, "Oskel Varnak", 300_00)
     release = {"action": "release", "reference": digest.hex(), "signer": bank.root.account.hex()}
-    cleared = officer.send(path, action="clear_hit", alert=first_alert, text="A namesake.")
+    cleared = submit_with_both_signatures(
+        officer, path, action="clear_hit", alert=first_alert, text="A namesake."
+    )
     assert cleared.headers["location"] == path
     assert officer.send(f"{path}/blocked", **release).status == 400
     lift = {"lift": f"account:{digest.hex()}", "signer": release["signer"]}
     assert officer.send(controls_path(payer), **lift).status == 400
-    cleared = officer.send(path, action="clear_hit", alert=second_alert, text="A namesake.")
+    cleared = submit_with_both_signatures(
+        officer, path, action="clear_hit", alert=second_alert, text="A namesake."
+    )
     assert cleared.headers["location"] == f"{path}/blocked"
     officer = bank.officer()
     assert "300.00 USD is blocked" in officer.open(path).text
@@ -200,7 +206,7 @@ def test_cleared_amount_waits_for_a_reviewer_who_does_not_own_the_case(bank, mon
     officer = bank.officer()
     officer.send(case, action="assign", owner="another officer")
     assert case not in officer.open("/").links("/cases/")
-    officer.send(case, action="clear_hit", alert=alert, text="A namesake.")
+    submit_with_both_signatures(officer, case, action="clear_hit", alert=alert, text="A namesake.")
     assert case in officer.open("/").links("/cases/")
     release = {"reference": digest.hex(), "action": "release", "signer": bank.root.account.hex()}
     bank.sign(officer, officer.send(f"{case}/blocked", **release), bank.root)
