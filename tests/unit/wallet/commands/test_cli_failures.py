@@ -281,6 +281,6 @@ print(signal.getsignal(signal.SIGINT).name)
 def test_refusal_by_level_guard_is_reported_as_unsent(wallet_cli: CliHarness) -> None:
     wallet_cli.node.says = {"level": 9}
     result = wallet_cli.run("pay", wallet_cli.creditor, "1.00", "USD", "--allow-hold", "--json")
-    assert result.exit_code == output.EXIT_REFUSED, result.output
+    assert result.exit_code == output.EXIT_USAGE, result.output
     assert json.loads(result.stdout)["error"]["code"] == "NOT_AT_THIS_LEVEL"
     assert not wallet_cli.ledger.receipts
