@@ -15,7 +15,6 @@ from tallystick.services.books.people.erasure import erase_subject, load_subject
 from tallystick.services.books.webhooks.events import LedgerEvents
 from tallystick.services.compliance.cases import customer_queries as queries
 from tallystick.services.compliance.cases.customer_freezes import find_frozen_payments
-from tallystick.services.compliance.screening.hits import set_dual_approval_to_clear
 from tallystick.services.compliance.screening.signed_log import SignatureRequired
 from tallystick.services.database.cursor import LedgerPosition
 from tallystick.services.database.queries import customers
@@ -28,6 +27,7 @@ from tests.books.customer_day import GARAGE, LISTED, NORA, run_customer_day
 from tests.books.hub_customers import BAKER, ERIKA, MAX, make_order, serve_hub_bank
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.page_client import PageClient
+from tests.books.reviewers import REVIEWERS, submit_signed
 
 
 @pytest.fixture(scope="module")
@@ -271,14 +271,14 @@ def test_freeze_stops_one_customer_until_two_officers_lift_it(tmp_path):
         run, officer = bank.harness.run, sign_in(bank)
         orders = make_order(ERIKA, 10), make_order(MAX, 20)
         run(bank.check(*orders))
-        run(bank.database.write(set_dual_approval_to_clear, ALDER, True, 1))
+        run(bank.screening.start_log())
         path, ids = find_page(bank, ERIKA[1]), [order.id for order in orders]
         assert (
             officer.send(f"/customers/{bank.checking.account.hex()}", text="Order.").status == 400
         )
         assert [officer.send(path, text=text).status for text in (" ", "Order.")] == [400, 303]
         alert = read_json(bank, "/v1/cases/1")["alerts"][0]["id"]
-        for name in ("olga", "omar"):
+        for name in REVIEWERS:
             assert [
                 *run(bank.books.run_query(find_frozen_payments, bank.vault, ALDER, ids))
             ] == ids[:1]
@@ -286,5 +286,7 @@ def test_freeze_stops_one_customer_until_two_officers_lift_it(tmp_path):
             user = PageClient(bank.harness).sign_in(
                 bank.harness.token("read:own compliance", ALDER, sub=name)
             )
-            user.send("/cases/1", action="clear_hit", alert=alert, text="Withdrawn.")
+            submit_signed(
+                user, name, "/cases/1", action="clear_hit", alert=alert, text="Withdrawn."
+            )
         assert "Freeze account" in officer.open(path).text
