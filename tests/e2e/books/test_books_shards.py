@@ -117,18 +117,23 @@ def test_gateway_works_on_shard_restored_from_full_backup(
         run_books("rebuild")
         network.start_books()
 
-        async def send_through_gateway(bank: str) -> list[str]:
-            settings = network.copy_gateway(tmp_path / bank, bank) / "iso.toml"
-            settings.write_text(settings.read_text().replace('"books.toml"', f'"{config}"'))
-            async with run_gateway(settings.parent) as gateway:
+        async def send_through_gateway(folder: Path) -> list[str]:
+            async with run_gateway(folder) as gateway:
                 assert await gateway.answers(*map(build_message, uetrs)) == ["ACSC", "PDNG"]
                 return await gateway.resolve(uetrs[0], is_paid=True)
 
-        assert asyncio.run(send_through_gateway("bank-a")) == ["ACSC"]
+        settings = network.copy_gateway(tmp_path / "bank-a") / "iso.toml"
+        settings.write_text(settings.read_text().replace('"books.toml"', f'"{config}"'))
+        assert asyncio.run(send_through_gateway(settings.parent)) == ["ACSC"]
         assert asyncio.run(fetch_payee_balance(network)) == 2_00
         with network.gateways["bank-a"].open_wallet() as payer:
             payer.balance(confirmed=True)  # makes `history` wait for the latest block
             entries = payer.history(asset="EUR", receipts=True)
             assert sum(not entry.is_marker for entry in entries) == 3
+
+        other = network.copy_gateway(tmp_path / "bank-b", "bank-b") / "books.toml"
+        for file in other.parent.glob("*.sqlite*"):
+            file.unlink()
+        other.write_text('banks = ["bank-a"]\n' + other.read_text())
         with pytest.raises(OperationalError, match=r"needs bank-b, .* has only bank-a"):
-            asyncio.run(send_through_gateway("bank-b"))
+            asyncio.run(send_through_gateway(other.parent))
