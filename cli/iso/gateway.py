@@ -310,13 +310,14 @@ def _format_time(time_ms: int) -> str:
 
 
 def _run_with_gateway(config: Path, operation: "Callable[[GatewayAdmin], Awaitable[T]]") -> T:
+    """The switches guard only the start, so that a restored older backup can be examined."""
     import asyncio
 
     from tallystick.services.iso.commands import open_gateway_admin
-    from tallystick.services.iso.config import load_config
+    from tallystick.services.iso.config import load_unconfirmed_config
 
     async def run() -> T:
-        async with open_gateway_admin(load_config(config)) as admin:
+        async with open_gateway_admin(load_unconfirmed_config(config)) as admin:
             return await operation(admin)
 
     return asyncio.run(run())
