@@ -7,6 +7,8 @@ import os
 import re
 import shutil
 import signal
+import subprocess
+import sys
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,13 +18,15 @@ from typer.testing import CliRunner
 
 from localnet.network import BOOKS, LocalNetwork, find_free_ports, tallystick_command
 from localnet.waiting import TIMEOUT_S, wait_until
+from recorded_costs import ROOT
 from tallystick.__main__ import app
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tests.selection import mark_long_after
 
-RELEASED = Path(__file__).resolve().parents[4] / "shared" / "released"
+RELEASED = ROOT.parent / "shared" / "released"
 ARCHIVES = (
+    "8afff9c/level-10",
     "c512541/level-9",
     "38c6d2d/level-8",
     "3f85328/level-7",
@@ -34,9 +38,9 @@ ARCHIVES = (
     "f95818e/pbft",
     "f95818e/raft",
 )
-"""The stored networks, by the commit of their release. CI runs those of 0.5.0 and 0.4.0."""
-BANK_A, BANK_B = "parties/bank-a", "parties/bank-b"
-"""The parties' folders in a founded network."""
+"""The stored networks, by the commit of their release. CI runs those of 0.4.0 to 0.6.0."""
+BANK_A = "parties/bank-a"
+"""The first party's folder in a founded network."""
 DEFAULT_TOKENS = {
     f"tokens/{bank}.jwt": f". --subject {bank} --participant {bank} --scope submit --scope read:own"
     for bank in ("central-bank", "bank-a")
@@ -53,16 +57,6 @@ def run(command: str, codes=(0,)) -> str:
 
 def issue_token(arguments: str) -> str:
     return json.loads(run(f"network token {arguments} --json"))["token"]
-
-
-def raise_level_jointly(level: int) -> None:
-    """Upgrade a network whose two banks each hold a validator and one of the governor's keys."""
-    first, second = (f"--network {bank} --as governor" for bank in (BANK_A, BANK_B))
-    run(f"network level ready {level} --out ready-{level}.json {second}", (1,))  # one of two
-    run(f"network level raise {level} --ready ready-{level}.json --approvals {level}.json {first}")
-    for signer in (first, second):
-        run(f"approval sign {level}.json {signer}")
-    run(f"approval send {level}.json {first}")
 
 
 class ArchivedNetwork(LocalNetwork):
@@ -89,7 +83,6 @@ class ArchivedNetwork(LocalNetwork):
         for name in self.running:
             self.wait_ready(name)
         if self.has_bank:
-            run(f"bank setup {BANK_A} --yes --no-root-keys")  # renews the services' tokens
             command = tallystick_command("bank", "run", BANK_A, "--no-node")
             self.launch("bank", command, Path("bank.log"), announces=True).wait_for_announcement()
 
@@ -117,13 +110,32 @@ class ArchivedNetwork(LocalNetwork):
         return [self.status(name) for name in self.nodes]
 
     def raise_to_latest_level(self) -> None:
-        governor = f"--network {BANK_A} --as bank-a" if self.has_bank else "--as central-bank"
-        for level in range(self.status(self.nodes[0])["level"] + 1, NEWEST + 1):
-            if self.name == "recovered":
-                raise_level_jointly(level)
-            else:
-                run(f"network level raise {level} {governor}")
-            self.wait_for_level(level)
+        """Raise a network that had no gateway, and therefore needed no upgrade step."""
+        if self.name in ("pbft", "raft"):
+            run("network level raise --latest --as central-bank")
+        self.wait_for_level(NEWEST)
+
+    def list_stored_checks(self) -> list[dict]:
+        return [check for checks in self.expected["running"] for check in checks]
+
+    def resend_old_messages(self) -> None:
+        """Each message that settled before the upgrade gets its first response again."""
+        checks = self.list_stored_checks()
+        settled = [c for c in checks if "send" in c and "ACSC" in c["says"].get("TxSts", ())]
+        assert settled
+        for check in settled:
+            response = run(f"iso send {check['send']} --config {BANK_A}/iso/iso.toml", (0, 1))
+            for element, texts in check["says"].items():
+                assert re.findall(rf"<{element}(?: [^>]*)?>(.*?)<", response) == texts
+
+    def repeat_old_payment_file(self) -> None:
+        """The file is reported as it was, and the accounts keep their stored balances."""
+        for prefix, field in ("pay --file ", "summary"), ("account show ", "balances"):
+            checks = [c for c in self.list_stored_checks() if c.get("run", "").startswith(prefix)]
+            assert checks
+            for check in checks:
+                result = json.loads(run(f"{check['run']} --json", (check["exit"],)))
+                assert result[field] == check["says"][field]
 
     def settle_payment(self) -> None:
         """Make a new payment that the archive expects to settle on any date."""
@@ -166,9 +178,15 @@ def reassign_ports(folder: Path, old_base_port: int) -> None:
             path.write_text(re.sub(r"\b\d{5}\b", shift_port, path.read_text()))
 
 
-@pytest.fixture(params=mark_long_after(ARCHIVES, 2))
+def run_upgrade_step(folder: Path, archive: str) -> None:
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    command = [ROOT / ".ci/upgrade-stored-data", folder, *archive.split("/")]
+    subprocess.run(command, env=os.environ | {"PATH": path}, check=True)
+
+
+@pytest.fixture(params=mark_long_after(ARCHIVES, 3))
 def network(request, tmp_path, monkeypatch) -> Iterator[ArchivedNetwork]:
-    """The archived network with its servers running."""
+    """The archived network after the manual's upgrade step, with its servers running."""
     archive = RELEASED / f"{request.param}.tar.xz"
     if not archive.is_file():
         pytest.skip(f"no data of that release at {archive}")
@@ -177,6 +195,7 @@ def network(request, tmp_path, monkeypatch) -> Iterator[ArchivedNetwork]:
     name = Path(request.param).name
     expected = json.loads(archive.with_name("expected.json").read_text())[name]
     reassign_ports(tmp_path, expected["port"])
+    run_upgrade_step(tmp_path, request.param)
     for file, arguments in expected.get("tokens", DEFAULT_TOKENS).items():
         Path(file).write_text(issue_token(arguments))  # the archived ones expire
     archived = ArchivedNetwork(tmp_path, name, expected)
@@ -192,6 +211,10 @@ def network(request, tmp_path, monkeypatch) -> Iterator[ArchivedNetwork]:
 def test_archived_network_upgrades_to_latest_level(network: ArchivedNetwork) -> None:
     network.raise_to_latest_level()
     assert {status["level"] for status in network.fetch_statuses()} == {NEWEST}
+    if network.has_bank:
+        network.resend_old_messages()
+    elif network.name in ("pbft", "raft"):
+        network.repeat_old_payment_file()
     network.settle_payment()
     network.wait_for_same_state(network.nodes)
     unpruned = "nodes/bank-c" if "nodes/bank-c" in network.nodes else network.nodes[0]

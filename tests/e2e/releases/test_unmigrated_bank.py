@@ -1,6 +1,8 @@
-"""Commands work on a bank of 0.5.0 before any service has migrated its database."""
+"""No command migrates the database of an earlier release before the upgrade is confirmed."""
 
 import shutil
+import sqlite3
+from contextlib import closing
 
 import pytest
 from typer.testing import CliRunner
@@ -18,10 +20,18 @@ COMMANDS = {
 }
 
 
+def dump_database() -> list[str]:
+    with closing(sqlite3.connect("parties/bank-a/books/books.sqlite")) as connection:
+        return list(connection.iterdump())
+
+
 @pytest.mark.skipif(not ARCHIVES, reason="the data of earlier releases is missing")
 @pytest.mark.parametrize("name", COMMANDS)
-def test_command_precedes_the_services(tmp_path, monkeypatch, name):
+def test_command_names_the_upgrade_step_and_changes_nothing(tmp_path, monkeypatch, name):
     shutil.unpack_archive(ARCHIVES[0], tmp_path)
     monkeypatch.chdir(tmp_path)
+    before = dump_database()
     result = CliRunner().invoke(app, COMMANDS[name].split(), catch_exceptions=False)
-    assert result.exit_code == 0, result.output
+    assert result.exit_code != 0
+    assert "`tallystick bank setup`" in " ".join(result.output.split())
+    assert dump_database() == before
