@@ -9,15 +9,19 @@ from typing import Final
 
 SWITCH_EFFECTS: Final[Mapping[str, str]] = {
     "safe_refunds": (
-        "Every RJCT allows a refund: blocked funds get BLCK, AM05 and AG03 come in an admi.002, an "
-        "invalid payment gets its own RJCT instead of refusing its file, and a credit to a "
-        "customer's ledger account arrives as `credited`, which the hub must not book and can "
-        "return only with fund_customer_returns."
+        "Every RJCT allows a refund: a failed payment is PDNG until its sanctions hits are "
+        "decided, blocked funds get BLCK, and AM05, AG03 and the refusal of a pain.001 file come "
+        "in an admi.002. An invalid payment, one that is dated too far ahead (DT04) and a pain.001 "
+        "order with INST each get their own RJCT, which uses up the id, so the hub cannot resend "
+        "them later. A credit to a customer's ledger account arrives as `credited`, which the hub "
+        "must not book and can return only with fund_customer_returns. Instant statuses have "
+        "SEPA's fields, and an unusable answer to an offer is refused."
     ),
     "hold_back_hits": (
         "An incoming payment reaches the hub only after the bank's fraud service, which must be "
-        "running, has screened it and officers have cleared any hit; until then, the hub sees an "
-        "unapplied credit."
+        "running with a sanctions list, has screened it and officers have cleared any hit; until "
+        "then, the hub sees an unapplied credit, and cannot return it. The amount of another "
+        "bank's credit without a message is blocked."
     ),
     "request_approval": (
         "A payment above the signing limits of the gateway's key is PDNG until an approver "
