@@ -10,7 +10,7 @@ from tallystick.deploy.bank.setup_context import SetupContext
 from tallystick.deploy.bank.setup_run import Plan
 from tallystick.deploy.bank.store_setup import Store
 from tallystick.deploy.upgrade.confirmation import confirm_upgrade
-from tallystick.deploy.upgrade.plan import UpgradePlan, plan_upgrade
+from tallystick.deploy.upgrade.plan import UpgradePlan, plan_upgrade, plan_upgrade_without_database
 from tallystick.server.config import ConfigError
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.upgrade_confirmation import (
@@ -29,9 +29,11 @@ from tallystick.services.sql.connections import require_primary
 async def plan_bank_upgrade(store: Store) -> UpgradePlan | None:
     """Return the plan, or None if the bank is new or its operator has confirmed."""
     context = store.context
-    if not (store.is_ready and context.folder.gateway_config.exists()):
+    if not context.folder.gateway_config.exists():
         return None
     gateway = load_unconfirmed_config(context.folder.gateway_config)
+    if not store.is_ready:
+        return plan_upgrade_without_database(gateway) if find_missing_switches(gateway) else None
     if not (await store.database.write(is_confirmation_due) or find_missing_switches(gateway)):
         return None
     with require_primary():

@@ -10,9 +10,13 @@ from typing import Final
 
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.upgrade.old_ledger_state import describe_old_ledger_state
-from tallystick.deploy.upgrade.unread_rejections import list_unread_rejections
+from tallystick.deploy.upgrade.unread_rejections import (
+    iter_folder_rejections,
+    list_unread_rejections,
+)
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.server.auth.tls import create_server_context
+from tallystick.services.database.migration_runner import require_migration_privileges
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.iso.config import IsoConfig
 from tallystick.services.iso.ledger_access import check_periods
@@ -49,13 +53,24 @@ async def plan_upgrade(
     Raises `OperationalError` for what would keep the services from starting again.
     """
     await asyncio.to_thread(_check_startup, wallet, books, gateway)
-    switches = [SWITCH_EFFECTS[name] for name in find_missing_switches(gateway)]
+    await books.database.write(require_migration_privileges)
     return UpgradePlan(
-        hub_changes=list(dict.fromkeys([*HUB_CHANGES, *switches])),
+        hub_changes=_list_hub_changes(gateway),
         rejections=await books.database.read(list_unread_rejections, books.keys, gateway.folder),
         follow_up=await describe_old_ledger_state(wallet, books, bank),
         gateway_folder=gateway.folder,
     )
+
+
+def plan_upgrade_without_database(gateway: IsoConfig) -> UpgradePlan:
+    """Return the plan for a bank that has lost its database, but still has its hub."""
+    rejections = sorted(iter_folder_rejections(gateway.folder))
+    return UpgradePlan(_list_hub_changes(gateway), rejections, [], gateway.folder)
+
+
+def _list_hub_changes(gateway: IsoConfig) -> list[str]:
+    switches = [SWITCH_EFFECTS[name] for name in find_missing_switches(gateway)]
+    return list(dict.fromkeys([*HUB_CHANGES, *switches]))
 
 
 def _check_startup(wallet: Wallet, books: Books, gateway: IsoConfig) -> None:

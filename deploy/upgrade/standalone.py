@@ -4,17 +4,14 @@ from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
-from sqlalchemy import Connection, inspect
-
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.upgrade.confirmation import confirm_upgrade
 from tallystick.deploy.upgrade.plan import UpgradePlan, plan_upgrade
+from tallystick.deploy.upgrade.screening_gaps import describe_screening_gaps
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.server.config import ConfigError
 from tallystick.services.books.app.migration import migrate_databases
-from tallystick.services.compliance.screening.signed_log import read_policy
 from tallystick.services.database.read_snapshot import Books
-from tallystick.services.database.tables.screening import LISTS
 from tallystick.services.database.upgrade_confirmation import (
     is_confirmation_due,
     require_confirmation,
@@ -94,21 +91,9 @@ async def _build_plan(wallet: Wallet, books: Books, gateway: IsoConfig) -> Upgra
     account = wallet.account if gateway.account else None
     bank = ParticipantId((await resolve_identity(wallet, account, None)).bank)
     plan = await plan_upgrade(wallet, books, gateway, bank)
-    if await books.database.read(_lacks_signed_log, bank):
-        plan.follow_up.append(
-            "The bank's screening decisions are not signed, so no clearance counts. After the "
-            "migration and before you start the services, run `tallystick fraud screening "
-            "set-reviewers`. It starts the signed log, and takes over the cleared hits."
-        )
+    plan.follow_up.extend(await books.database.read(describe_screening_gaps, bank))
     try:
         LocalGateway(gateway.card, gateway.card_keys)
     except OperationalError as error:
         plan.follow_up.append(f"After the migration, the gateway will not start: {error}.")
     return plan
-
-
-def _lacks_signed_log(connection: Connection, bank: int) -> bool:
-    if not inspect(connection).has_table(LISTS.name):
-        return False
-    has_lists = connection.scalar(LISTS.select().filter_by(bank=bank).exists().select())
-    return bool(has_lists) and not read_policy(connection, bank).is_started

@@ -38,7 +38,7 @@ _STORED: Final = (
 
 def list_unread_rejections(connection: Connection, vault: Vault, folder: Path) -> list[str]:
     """Return the ids, such as `out/NAME`, of those in the outbox or in the gateway's `folder`."""
-    return sorted({*_iter_outbox_rejections(connection, vault), *_iter_folder_rejections(folder)})
+    return sorted({*_iter_outbox_rejections(connection, vault), *iter_folder_rejections(folder)})
 
 
 def _iter_outbox_rejections(connection: Connection, vault: Vault) -> Iterator[str]:
@@ -57,7 +57,8 @@ def _iter_outbox_rejections(connection: Connection, vault: Vault) -> Iterator[st
             yield from (row.id for row, content in contents if content and _REJECTION in content)
 
 
-def _iter_folder_rejections(folder: Path) -> Iterator[str]:
+def iter_folder_rejections(folder: Path) -> Iterator[str]:
+    """Yield the ids of those in the gateway's `folder` alone."""
     for file in (folder / "out").rglob("*.xml"):  # includes the staged files
         with suppress(FileNotFoundError):  # the hub has just taken it
             if _REJECTION in file.read_bytes():

@@ -10,7 +10,7 @@ from typing import Final
 from alembic import command
 from alembic.config import Config
 from alembic.script import ScriptDirectory
-from sqlalchemy import Connection, column, inspect, select, table
+from sqlalchemy import Connection, column, inspect, select, table, text
 
 from tallystick.common.errors import OperationalError
 from tallystick.services.database.online_migration import run_with_brief_locks
@@ -23,6 +23,10 @@ from tallystick.services.sql.session_monitor import is_earlier_release_connected
 VERSION_TABLE: Final = "kept_version"
 """The table in which Alembic records the applied revisions."""
 MIGRATIONS: Final = Path(__file__).with_name("migrations")
+_MAY_MIGRATE: Final = text("""
+    SELECT pg_has_role(relowner, 'USAGE') AND has_schema_privilege(relnamespace, 'CREATE')
+    FROM pg_class WHERE oid = to_regclass(:name)
+""")
 
 
 def migrate(connection: Connection, vault: Vault | None = None) -> None:
@@ -71,6 +75,17 @@ def require_stopped_services(connection: Connection) -> None:
             "a service of an earlier release is using the books database; stop all of the bank's "
             "services on every instance, and try again. A service that was killed counts for "
             f"{ABANDONED_S} seconds"
+        )
+
+
+def require_migration_privileges(connection: Connection) -> None:
+    """Raise `OperationalError` if this PostgreSQL role could not apply the pending migrations."""
+    if connection.dialect.name != "postgresql" or not has_pending_migrations(connection):
+        return
+    if connection.scalar(_MAY_MIGRATE, {"name": VERSION_TABLE}) is False:
+        raise OperationalError(
+            "the migration needs a PostgreSQL role that owns the books database's tables, and has "
+            "the CREATE privilege on their schema; grant that to the role in `database`"
         )
 
 
