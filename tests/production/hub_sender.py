@@ -102,7 +102,8 @@ class HubSender(Sender):
         for action in history.actions:
             perform_action(harness, action, self, payment)
         self.payer_bank.hub.wait_for_status(self.orders[history.name])
-        payment.digest = harness.reviewer.resolve(self.account.id, payment.id).reference.digest
+        outcome = harness.reviewer.fetch_outcome(self.account.id, payment.id)
+        payment.digest = outcome.reference.digest
         self.balance_changes[history.name] = self._fetch_balance() - history.funds
         lift_restrictions(harness, payment)
         if "freeze payer" in (*history.before, *history.actions):
