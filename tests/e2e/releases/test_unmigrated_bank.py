@@ -26,12 +26,14 @@ def dump_database() -> list[str]:
 
 
 @pytest.mark.skipif(not ARCHIVES, reason="the data of earlier releases is missing")
-@pytest.mark.parametrize("name", COMMANDS)
-def test_command_names_the_upgrade_step_and_changes_nothing(tmp_path, monkeypatch, name):
+@pytest.mark.parametrize(
+    ("name", "needs_migration"), [("replay", False), ("freeze", True), ("trace", True)]
+)
+def test_command_leaves_the_database_unchanged(tmp_path, monkeypatch, name, needs_migration):
     shutil.unpack_archive(ARCHIVES[0], tmp_path)
     monkeypatch.chdir(tmp_path)
     before = dump_database()
     result = CliRunner().invoke(app, COMMANDS[name].split(), catch_exceptions=False)
-    assert result.exit_code != 0
-    assert "`tallystick bank setup`" in " ".join(result.output.split())
+    assert (result.exit_code != 0) == needs_migration, result.output
+    assert ("`tallystick bank setup`" in " ".join(result.output.split())) == needs_migration
     assert dump_database() == before
