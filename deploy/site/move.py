@@ -61,6 +61,10 @@ def move_party(
     if host in UNREACHABLE_HOSTS:
         raise OperationalError(f"other parties cannot reach you at {host}")
     party = PartyFolder.load(folder)
+    if BankFolder(party.path).gateway_config.exists():
+        from tallystick.deploy.bank.upgrade_step import require_confirmed_bank
+
+        require_confirmed_bank(party.path)  # or set-up would only show its plan
     site = _Site(party, host)
     node_file = find_settings_file(party.path, "node")
     is_published = not site.move_gateway()

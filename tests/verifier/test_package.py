@@ -22,6 +22,7 @@ from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.server.http.client_levels import read_client_protocol_level
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.payment_request import PaymentRequest
+from tallystick.wallet.core.required_level import describe_required_upgrade
 from tests.networks import run_network
 from tests.verifier.npm_package import app, run_command
 from vectors.examples import ExampleNetwork, example_payment
@@ -103,7 +104,7 @@ def test_requests_report_newest_level_in_node_and_browser(
     assert report.since_ms is not None
     assert report.clients == ()
     assert read_client_protocol_level(headers) == NEWEST
-    # The CORS policy of earlier releases allows no other header.
+    # A safelisted header needs no entry in the CORS policy.
     assert headers.keys() <= {"Accept", "Authorization", "Content-Type"}
 
 
@@ -233,7 +234,7 @@ const bank = await open("tallystick-demo", { as: "bank-a" });
 const [key, paid, ofOldKey, ofNewKey] = process.argv.slice(2);
 const genesis = readFileSync("tallystick-demo/genesis.json");
 const says = (status, said) => async () => ({ status, bytes: new TextEncoder().encode(JSON.stringify(said)) });
-const [replaced, older, lagging] = [says(200, { keys: [key], threshold: 1 }), says(404, {}), says(503, { code: "NOT_READY" })];
+const [replaced, missing, lagging] = [says(200, { keys: [key], threshold: 1 }), says(404, {}), says(503, { code: "NOT_READY" })];
 let questions = 0;
 const asked = (node, answer) => (method, path, body) => (path.endsWith("/keys") ? (questions++, answer ?? node) : node)(method, path, body);
 const behind = (...answers) => new Network({ genesis, nodes: bank.nodes.map((node, at) => asked(node, answers[at])), secret: bank.secret });
@@ -246,9 +247,9 @@ said.newKey = [await told(later.payRequest(ofNewKey)), await told(later.confirmR
 said.oldKey = await told(later.payRequest(ofOldKey));
 said.paidBefore = await told(later.payRequest(paid));
 said.oneLies = await told(behind(replaced).confirmRequest(ofNewKey));
-said.older = await told(behind(older, older, older, older).confirmRequest(ofOldKey));
-said.oneKnows = await told(behind(older, older, older, replaced).payRequest(ofOldKey));
-said.tooFew = await told(behind(older, ...Array(3).fill(says(500, {}))).payRequest(ofOldKey));
+said.missing = await told(behind(missing, missing, missing, missing).confirmRequest(ofOldKey));
+said.oneKnows = await told(behind(missing, missing, missing, replaced).payRequest(ofOldKey));
+said.tooFew = await told(behind(missing, ...Array(3).fill(says(500, {}))).payRequest(ofOldKey));
 let asks = 0;
 said.caughtUp = await told(behind(...Array(4).fill(() => (asks++ < 4 ? lagging() : replaced()))).confirmRequest(ofNewKey));
 said.denied = await told(behind(...Array(4).fill(says(401, { code: "UNAUTHENTICATED" }))).payRequest(ofOldKey));
@@ -270,7 +271,7 @@ def test_payee_credential_is_verified_against_current_quorum_keys(
         "oldKey": "BAD_SIGNATURE",
         "paidBefore": True,
         "oneLies": "BAD_SIGNATURE",
-        "older": "bank-b",
+        "missing": "unknown",
         "oneKnows": "unknown",
         "tooFew": "unknown",
         "caughtUp": "bank-b",
@@ -416,7 +417,7 @@ const customer = await open("tallystick-demo", { as: "bank-a", account, token })
 const told = (call) => call.then((each) => [each.status, each.reason, each.before], (error) => error instanceof OutcomeUnknown ? "unknown" : `${error}`);
 const held = await customer.payRequest(text, null, { mayWait: true });
 console.log(JSON.stringify({
-  first: await told(Promise.fetch_outcome(held)),
+  first: await told(Promise.resolve(held)),
   repeated: await told(customer.payRequest(text, null, { mayWait: true })),
   withoutConsent: await told(customer.payRequest(text)),
   impatient: await told(customer.waitForOutcome(held, { timeoutMs: 0 })),
@@ -525,10 +526,9 @@ const credentials = [];
 const nodes = bank.nodes.map((node) => async (method, path, body) => {
   if (path !== "/v1/transactions") return node(method, path, body);
   const sent = JSON.parse(body).payee_credentials;
-  if (sent === undefined) return node(method, path, body);
   credentials.push(...sent);
   if (credentials.length <= bank.nodes.length) return respond(429, { code: "OVERLOADED" });
-  return respond(400, { code: "BAD_REQUEST", detail: "payee_credentials: Extra inputs are not permitted" });
+  return node(method, path, body);
 });
 const genesis = readFileSync("tallystick-demo/genesis.json");
 const { status } = await new Network({ genesis, nodes, secret: bank.secret }).payRequest(process.argv[2]);
@@ -536,12 +536,42 @@ console.log(JSON.stringify([status, [...new Set(credentials)]]));
 """
 
 
-def test_credential_is_sent_despite_overload_and_omitted_for_earlier_release(
-    app: Path, network: RunningNetwork
-) -> None:
+def test_credential_is_sent_despite_overload(app: Path, network: RunningNetwork) -> None:
     (app / "credential.js").write_text(CREDENTIAL_SCRIPT)
     with network.blocking_wallet("bank-b") as shop:
         credential = shop.sign_payee_credential(shop.account, "Bäckerei Müller")
         request = shop.request("1.00", "USD", "order-credential", badge=credential)
     output = run_command("node", "credential.js", str(request), folder=app)
     assert json.loads(output) == ["SETTLED", [str(credential)]]
+
+
+GUARD_SCRIPT = """
+import { readFileSync } from "node:fs";
+import { Network, open } from "tallystick";
+const bank = await open("tallystick-demo", { as: "bank-a" });
+let [level, statusCount] = [9, 0];
+const nodes = bank.nodes.map((node) => async (method, path, body) => {
+  if (path !== "/v1/status") return node(method, path, body);
+  statusCount++;
+  return { status: 200, bytes: new TextEncoder().encode(JSON.stringify({ level })) };
+});
+const client = new Network({ genesis: readFileSync("tallystick-demo/genesis.json"), nodes, secret: bank.secret });
+const pay = (payer, id, mayWait) => payer.pay(process.argv[2], "1.00", "USD", { id, mayWait }).catch((error) => error);
+await pay(bank, "level-earlier", true);
+const [earlier, transfer] = [await pay(client, "level-earlier", true), await pay(client, "level-transfer", false)];
+const refusal = await pay(client, "level-new", true);
+[level, statusCount] = [10, 0];
+const later = [await pay(client, "level-new", true), await pay(client, "level-next", true)];
+const statuses = [earlier, transfer, ...later].map(({ status }) => status);
+console.log(JSON.stringify([statuses, refusal.code, refusal.message, statusCount / nodes.length]));
+"""
+
+
+def test_older_network_gets_only_transfers_until_it_is_raised(
+    app: Path, network: RunningNetwork
+) -> None:
+    (app / "guard.js").write_text(GUARD_SCRIPT)
+    output = run_command("node", "guard.js", network.account("bank-b").hex(), folder=app)
+    statuses, code, message, lookups = json.loads(output)
+    assert (statuses, code, lookups) == (["SETTLED"] * 4, "NOT_AT_THIS_LEVEL", 1)
+    assert describe_required_upgrade(9) in message

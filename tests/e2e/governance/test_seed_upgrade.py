@@ -1,4 +1,4 @@
-"""A network upgrades to level 7: the governor is warned of outdated clients, and a bank replaces
+"""A network upgrades from level 6: the governor is warned of outdated clients, and a bank replaces
 its root account's public seed with only its own keys and token.
 """
 
@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from tallystick import LocalSigner, Settled
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.aml_findings import blinds_for
 from tallystick.network.proofs.state_proof import derive_blinding_salt
 from tallystick.network.wire.transactions import ReplaceSeed
@@ -69,16 +70,18 @@ def test_upgrade_warns_of_outdated_clients_by_subject(network: RunningNetwork) -
 
 def test_doctor_warns_until_bank_with_two_keys_replaces_its_seed(network: RunningNetwork) -> None:
     (early_finding,) = run_seed_checks("--as bank-b")
-    assert (early_finding["about"], early_finding["verdict"]) == (
+    assert (early_finding["about"], early_finding["severity"]) == (
         "root account seed of bank-b",
-        "look",
+        "warning",
     )
-    assert "upgrade to protocol level 7" in early_finding["do"]
+    assert (
+        "network level raise --latest" in run_command_line("doctor --as bank-b", (0, 1, 3)).output
+    )
     assert (
         "NOT_AT_THIS_LEVEL"
         in run_command_line("account replace-seed --as bank-b", (1, 2, 4)).output
     )
-    network.raise_level(7)
+    network.raise_level(NEWEST)
     Path("windows.jwt").write_text(network.token("bank-b") + "\r\n", "utf-16")
     (warning,) = run_seed_checks("--token-file windows.jwt")
     assert warning["do"] == "tallystick account replace-seed --as bank-b"
@@ -96,8 +99,8 @@ def test_doctor_warns_until_bank_with_two_keys_replaces_its_seed(network: Runnin
     assert Path("seed.json").stat().st_mode & 0o077 == 0
     run_command_line("approval send seed.json --as bank-b")
 
-    assert [finding["verdict"] for finding in run_seed_checks("--as bank-b")] == ["ok"]
-    assert [finding["verdict"] for finding in run_seed_checks("--as bank-a")] == ["look"]
+    assert [finding["severity"] for finding in run_seed_checks("--as bank-b")] == ["ok"]
+    assert [finding["severity"] for finding in run_seed_checks("--as bank-a")] == ["warning"]
     for options in ("--token-file tokens/operator.jwt", "--as nobody"):
         (unchecked_finding,) = run_seed_checks(options)
         assert unchecked_finding["says"].startswith("could not be checked")
@@ -106,7 +109,7 @@ def test_doctor_warns_until_bank_with_two_keys_replaces_its_seed(network: Runnin
 def test_seed_replacement_is_idempotent_and_survives_restart(
     network: RunningNetwork,
 ) -> None:
-    network.raise_level(7)
+    network.raise_level(NEWEST)
     with network.blocking_wallet("bank-b") as bank:
         earlier = bank.pay(network.account("bank-a"), "1.00", "USD", id="before")
         authorization = bank.authorize(network.account("bank-a"), "5.00", "USD")
@@ -145,7 +148,7 @@ def read_every_route(
 
 
 def test_no_route_shows_new_seed_to_another_bank_or_customer(network: RunningNetwork) -> None:
-    network.raise_level(7)
+    network.raise_level(NEWEST)
     customer = network.open_account("bank-b", LocalSigner.generate())
     with network.blocking_wallet("bank-b") as bank:
         replacements = [bank.replace_seed(), bank.replace_seed(holder=customer)]

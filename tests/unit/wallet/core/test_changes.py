@@ -101,12 +101,10 @@ async def test_description_shows_current_and_planned_limits(
 async def test_change_validity_is_capped_at_network_maximum(
     memory_wallet: InMemoryWallet,
 ) -> None:
-    """The latest block may be a few seconds old, and 0.2.0 nodes validate a change against its
-    time.
-    """
+    """A node whose clock is slightly behind would refuse the maximum itself."""
     memory_wallet.terms = replace(memory_wallet.terms, max_validity_ms=60_000)
     plan = await memory_wallet.plan_change(as_mapping(CHANGE_FILE))
-    assert plan.transaction.valid_until_ms == memory_wallet.play.time_ms + 30_000
+    assert plan.transaction.valid_until_ms == memory_wallet.play.time_ms + 59_400
     assert approval_validity_ms(60_000) == 30_000
     assert approval_validity_ms(86_400_000) == 86_340_000
 
@@ -210,13 +208,6 @@ async def test_role_assignment_can_name_the_keys_of_its_holder() -> None:
         await wallet.plan_change({"role": [role]})
     with pytest.raises(NotSent, match="66 hex digits"):
         await wallet.plan_change({"role": [role | {"keys": keys[0][:-1]}]})
-    with pytest.raises(NotSent, match="requires protocol level 8"):
-        await InMemoryWallet(7).plan_change({"role": [role | {"threshold": 2}]})
-
-
-async def test_change_is_refused_at_level_1() -> None:
-    with pytest.raises(NotSent, match="does not support this transaction type yet"):
-        await InMemoryWallet(1).plan_change(as_mapping(CHANGE_FILE))
 
 
 SAVED_VARIANTS = {
