@@ -6,7 +6,7 @@ from tallystick.services.compliance.cases.blocked_amount_queries import BlockedA
 
 def format_next_steps(blocked: BlockedAmount) -> list[str]:
     if blocked.step == "wait":
-        return ["This withdrawal can be seized ten minutes after its block, unless it is redeemed."]
+        return ["This amount cannot be seized now. Its case says why."]
     commands = _build_next_step_commands(blocked)
     if blocked.hit:
         return [

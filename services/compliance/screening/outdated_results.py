@@ -27,6 +27,6 @@ def outdate_results(connection: Connection, bank: int) -> None:
 
     This scans all requests, so call it only when a clearance ends.
     """
-    has_result = REQUESTS.c.bank.in_((bank, ~bank)), REQUESTS.c.lists.is_not(None)
+    has_result = REQUESTS.c.bank == bank, REQUESTS.c.lists.is_not(None)
     statement = UPDATE_UNSETTLED.where(*has_result)
     change_rows(connection, Topic.SCREENED, statement.values(lists=None))

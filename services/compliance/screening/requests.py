@@ -89,11 +89,6 @@ class ScreeningRequest(NamedTuple):
         """Whether a result without a hit proves that the payment is clear."""
         return self.is_readable and LOST_NAMES not in self.parties
 
-    @property
-    def has_lost_names(self) -> bool:
-        """Whether a party stands for names that the gateway does not have."""
-        return any(party.role == LOST_NAMES.role for party in self.parties)
-
 
 def outgoing_request_key(payer: bytes, payment_id: bytes) -> bytes:
     """Return the key of the request for a payment that is about to be submitted."""
@@ -120,11 +115,6 @@ def inbound_message_key(payer: bytes, payment_id: bytes) -> bytes:
 def split_request_key(key: bytes) -> tuple[bytes, bytes]:
     """Return the payer and the payment id in an outgoing request's or an inbound message's key."""
     return key[:20], key[20:52]
-
-
-def encode_banks(*banks: int) -> list[int]:
-    """Return the values that these banks' requests can have in the `bank` column."""
-    return [*banks, *(~bank for bank in banks)]
 
 
 def add_requests(
@@ -155,7 +145,7 @@ def add_requests(
     rows = [
         {
             "key": request.key,
-            "bank": ~request.bank if request.has_lost_names else request.bank,
+            "bank": request.bank,
             "account": request.account,
             "position": request.position,
             "until_ms": request.until_ms,
@@ -203,7 +193,7 @@ def list_unscreened_requests(
     """Return requests of `banks` that await screening, outgoing payments first. Incoming payments
     are included only for `incoming_banks`.
     """
-    parameters = {"banks": encode_banks(*banks), "incoming_banks": encode_banks(*incoming_banks)}
+    parameters = {"banks": list(banks), "incoming_banks": list(incoming_banks)}
     return _read_requests(connection, vault, _UNSCREENED, count=limit, **parameters)
 
 
@@ -254,7 +244,7 @@ def rescreen_messages(connection: Connection, bank: int) -> None:
 def discard_outdated_results(connection: Connection, bank: int, lists: bytes) -> None:
     """Have a bank's undelivered messages screened again, unless they were against these lists."""
     is_outdated = REQUESTS.c.is_clear.is_not(None), REQUESTS.c.lists != lists
-    has_bank = REQUESTS.c.bank.in_(encode_banks(bank))
+    has_bank = REQUESTS.c.bank == bank
     statement = update(REQUESTS).where(has_bank, REQUESTS.c.is_screened.is_not(False), *is_outdated)
     change_rows(connection, Topic.SCREENED, statement.values(is_screened=False))
 
@@ -340,7 +330,7 @@ def _read_requests(
     return [
         ScreeningRequest(
             key=row.key,
-            bank=max(row.bank, ~row.bank),
+            bank=row.bank,
             account=row.account,
             position=row.position,
             until_ms=row.until_ms,

@@ -12,7 +12,6 @@ from typing import Final, NamedTuple
 import msgspec
 from sqlalchemy import bindparam, exists, func, select
 
-from tallystick.network.proofs.governance_records import ISSUER
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.compliance.screening.credit_legs import (
     NO_MESSAGE,
@@ -52,7 +51,7 @@ from tallystick.services.compliance.stops.signatures import (
 from tallystick.services.compliance.stops.store import IS_OPEN_MESSAGE, StoppedPayment
 from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.queries.bank_accounts import (
-    get_role_holders,
+    get_withdrawal_account,
     list_pooled_accounts,
 )
 from tallystick.services.database.queries.gaps import list_blocking_gaps
@@ -169,8 +168,8 @@ class StopReader:
         return list_pooled_accounts(self._snapshot, self._bank)
 
     @cached_property
-    def _issuer(self) -> bytes | None:
-        return get_role_holders(self._snapshot, self._bank).get(ISSUER)
+    def _withdrawal_account(self) -> bytes | None:
+        return get_withdrawal_account(self._snapshot, self._bank)
 
     @cached_property
     def _lists(self) -> bytes | None:
@@ -266,7 +265,7 @@ class StopReader:
             height = decode_position(max(0, repayments.credit_position)).height
             has_gap = bool(list_blocking_gaps(snapshot, payment.account, height))
             facts = facts._replace(is_in_doubt=facts.is_in_doubt or has_gap)
-        if not facts.is_pooled and payment.account == self._issuer:
+        if payment.account == self._withdrawal_account:
             # The reserve service may have paid it out, and all withdrawals share one balance.
             facts = facts._replace(can_block=False, is_returnable=False)
         may_be_unrecorded = self.restored_ms >= credit_ms > 0 and repayments.has_unique_uetr

@@ -163,8 +163,6 @@ used. A failed payment's result counts only while that is the digest of the curr
 A message that must be screened before it is delivered has its `commitment`, and gets a `position`
 only when a hit holds it back. The gateway delivers it if it `is_clear` and `lists` is the digest of
 the current lists, and deletes the row in the same transaction.
-
-With lost names, `bank` is stored as `~bank` until a hit holds the message back.
 """
 Index("screening_requests_due", REQUESTS.c.is_screened, REQUESTS.c.until_ms)
 Index("screening_requests_commitment", REQUESTS.c.commitment)

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from sqlalchemy import Connection, inspect
+from sqlalchemy import Connection
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.identifier_codes import parse_free_form_bic
@@ -24,8 +24,8 @@ from tallystick.services.compliance.screening.lists import (
     load_progress,
 )
 from tallystick.services.compliance.screening.signed_log import read_policy
+from tallystick.services.database.migration_runner import has_pending_migrations
 from tallystick.services.database.read_snapshot import Books
-from tallystick.services.database.tables.screening import SETTINGS
 from tallystick.services.fraud.screening.bank_parties import CUSTOMER
 from tallystick.services.fraud.screening.loaded_lists import load_lists
 from tallystick.services.fraud.screening.namesakes import NO_DETAILS, PartyDetails
@@ -82,10 +82,10 @@ class BankStatus(NamedTuple):
 
 def require_migrated_tables(connection: Connection) -> None:
     """Raise `OperationalError` if the database has not been migrated to this release."""
-    if not inspect(connection).has_table(SETTINGS.name):
+    if has_pending_migrations(connection):
         raise OperationalError(
-            "the books database has no tables for screening; start this release's books service "
-            "first"
+            "the books database is not migrated to this release; run `tallystick bank setup`, or "
+            "start this release's books service first"
         )
 
 

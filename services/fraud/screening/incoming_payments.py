@@ -130,7 +130,7 @@ class IncomingScreening:
         the hits on their accounts and their parties.
         """
         connection, vault = snapshot.connection, self._screener.vault
-        owner = {"banks": screening_requests.encode_banks(bank)}
+        owner = {"banks": [bank]}
         keys = set(connection.scalars(_UNSCREENED_KEYS, owner))
         paid_keys = _select_paid_keys(snapshot.tables.payments, snapshot.tables.accounts)
         keys.update(connection.scalars(paid_keys, owner))
@@ -170,7 +170,7 @@ class IncomingScreening:
             for request in requests
         }
         for key, credit in credits_by_key.items():
-            values = {"bank": requests[0].bank, "position": credit.position}
+            values = {"position": credit.position}
             if keep_requests(connection, [key], **values):  # unless it is delivered
                 credited = [_add_credit(item, credit) for item in findings[key]]
                 if record_findings(connection, self._screener.vault, credited, self._clock_ms()):

@@ -25,6 +25,7 @@ from tallystick.services.iso.payment.payment_lookup import find_settled_by_uetr
 from tallystick.services.iso.screening.delivery_gate import is_undelivered
 from tallystick.services.iso.status.lookups import Unused
 from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.interbank_store import Key, Side
 from tallystick.services.personal_data.vault import Vault
 
 DELIVERY_MS: Final = 3_000
@@ -65,9 +66,11 @@ class UndeliveredReturns:
         """Return when the original settled if it is certain that the hub lacks it, or else 0."""
         payments = find_settled_by_uetr(snapshot, get_uetr(message) or "", "pacs.008", "pacs.009")
         received = [item for item in payments if item.payee_bank == self.bank != item.payer_bank]
-        if not received or not all(
-            is_undelivered(snapshot, self.vault, self.bank, item) for item in received
-        ):
+        for item in received:
+            key = Key(Side.RECEIVED, item.payer_bank or 0, item.id)
+            if not is_undelivered(snapshot, self.vault, self.bank, key, item.payer, item.position):
+                return 0
+        if not received:
             return 0
         if message_store.find_numbers(snapshot.connection, [derive_message_key(message)]):
             return 0  # a resend gets the stored message's status

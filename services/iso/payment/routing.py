@@ -236,7 +236,9 @@ class DirectoryRouter:
                 obstacle = None if is_paid else find_obstacle(returned, stop)
                 return obstacle or replace(route, is_ordered_return=True)
         is_returned = any(stop.facts.transfer is Transfer.SETTLED for stop in stops)
-        if is_undelivered(snapshot, self._vault, self._bank, original):
+        if is_undelivered(
+            snapshot, self._vault, self._bank, key, original.payer, original.position
+        ):
             if not is_returned:
                 return _UNDELIVERED
             route = replace(route, obstacle=_UNDELIVERED)  # the route still identifies the payment

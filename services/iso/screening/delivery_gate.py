@@ -38,7 +38,6 @@ from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.messages.withdrawals import is_withdrawal
-from tallystick.services.iso.payment.payment_lookup import SettledPayment
 from tallystick.services.iso.screening.customer_sides import mark_customers
 from tallystick.services.iso.screening.eea_instant import mark_eea_instant
 from tallystick.services.iso.screening.named_parties import extract_parties
@@ -48,7 +47,7 @@ from tallystick.services.iso.screening.unapplied_credits import (
     find_unapplied,
 )
 from tallystick.services.iso.store import interbank_store
-from tallystick.services.iso.store.interbank_store import Key, Row, Side, State
+from tallystick.services.iso.store.interbank_store import Key, Row, State
 from tallystick.services.iso.store.offer_store import fetch_offers
 from tallystick.services.personal_data.person_keys import KEY_LIST
 from tallystick.services.personal_data.vault import Vault
@@ -355,15 +354,14 @@ def _has_lost_hit(stop: Stop) -> bool:
 
 
 def is_undelivered(
-    snapshot: ReadSnapshot, vault: Vault, bank: int, original: SettledPayment
+    snapshot: ReadSnapshot, vault: Vault, bank: int, key: Key, payer: bytes, position: int
 ) -> bool:
     """Return whether the payment hub lacks a received payment, so that it cannot return it."""
     connection = snapshot.connection
-    stopped = gates.find_stopped_credits(connection, bank, [original.id])
-    if payments := stopped.get((original.payer, original.id)):
+    stopped = gates.find_stopped_credits(connection, bank, [key.id])
+    if payments := stopped.get((payer, key.id)):
         return any(payment.released_ms is None for payment in payments)
-    if find_unapplied(snapshot, vault, bank, [original.position]):
+    if find_unapplied(snapshot, vault, bank, [position]):
         return True
-    key = Key(Side.RECEIVED, original.payer_bank or 0, original.id)
     is_open = connection.scalar(select(PASSED.c.until_ms).filter_by(key=key.raw))
     return bool(is_open and find_withheld(connection, bank, [key]))

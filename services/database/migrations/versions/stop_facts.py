@@ -53,6 +53,8 @@ def upgrade() -> None:
     for name in _OLD_COLUMNS:
         op.drop_column(_STOPPED.name, name)
     op.create_index("screening_stopped_phase", _STOPPED.name, ["last_phase"])
+    # A request with lost names had the complement of its bank, which hid it from release 0.4.0.
+    op.execute("UPDATE screening_requests SET bank = -1 - bank WHERE bank < 0")
 
 
 def _select_released_credits() -> sa.ColumnElement[bool]:

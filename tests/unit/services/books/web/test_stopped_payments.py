@@ -93,7 +93,9 @@ def test_confirming_blocks_a_held_payments_amount_and_nothing_else(gateway, monk
     fund(gateway, 10_00)
     raw = submit_hit(gateway, name, 8_00)
     officer, case = gateway.bank.sign_in(), gateway.bank.find_hit(name)[0]
-    assert "block the money in your own systems" in officer.open(case).text
+    alert = gateway.bank.find_hit(name)[1]["alerts"][0]
+    review = officer.send(case, action="confirm_hit", alert=alert, text="Listed.", review="yes")
+    assert "block the money in your own systems" in review.text
     gateway.bank.decide(name, "confirm_hit")
     assert "has an outstanding step" in officer.open(f"{case}/blocked").text
     page = gateway.close_case(name)
