@@ -131,6 +131,12 @@ def check_listed_debtor(payer, payee):
     for officer in "olga", "omar":
         assert ("RJCT", "MS03") not in payer.hub.list_statuses(blocked)
         decide(payer, officer, "clear", hit)
+    (payment,) = payer.staff["olga"].fetch(f"/v1/cases/{hit.case}")["stopped_payments"]
+    assert payment["phase"] == "needs_lift"
+    for officer in "olga", "omar":
+        assert ("RJCT", "MS03") not in payer.hub.list_statuses(blocked)
+        with payer.staff[officer].open_wallet() as wallet:
+            wallet.lift(payment["account"], reference=bytes.fromhex(payment["reference"]))
     assert payer.hub.wait_for_status(blocked) == ("RJCT", "MS03")
     assert read_codes(payer, payee, pay(payer, payee, debtor=debtor)) == "ACSC ACSC"
 
