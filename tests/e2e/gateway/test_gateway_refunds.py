@@ -20,6 +20,7 @@ from tallystick.services.compliance.screening.lists import (
     compute_lists_digest,
     list_versions,
 )
+from tallystick.services.compliance.stops.orders import confirm_hit
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.iso.delivery.sender import DeliveryFailure
@@ -140,7 +141,7 @@ async def test_confirmed_hit_gives_blck_until_officers_release_it(net, new_gatew
     reader = write_token_file(net, new_gateway_dir(), "--scope", "read:own").read_text()
     async with run_bank(folder) as hub, serve(hub, net.gateways["bank-a"].hub_token) as call:
         assert await hub.answers(payment) + await hub.screen() == ["PDNG"]
-        assert await hub.decide(hits.confirm_hit) == ["BLCK"]
+        assert await hub.decide(confirm_hit) == ["BLCK"]
         (blocked,) = hub.responses
         assert "StsRsnInf" not in blocked
         assert await hub.database.read(read_backlog) == (0, None)
@@ -152,7 +153,7 @@ async def test_confirmed_hit_gives_blck_until_officers_release_it(net, new_gatew
     async with run_bank(new_gateway_dir()) as restored:
         assert await restored.answers(about(uetr, STATUS)) == ["PDNG"]
         assert await restored.answers(payment, about(uetr, STATUS)) == ["PDNG"] * 2
-        assert await restored.screen() + await restored.decide(hits.confirm_hit) == ["BLCK"]
+        assert await restored.screen() + await restored.decide(confirm_hit) == ["BLCK"]
     async with run_bank(folder) as hub:
         assert await hub.clear() == ["RJCT RC04"]
         assert await hub.answers(about(uetr, STATUS)) == ["RJCT RC04"]
@@ -174,7 +175,7 @@ async def test_failed_instant_payment_is_blocked_until_it_is_clear(
 async def test_later_attempt_with_other_names_inherits_the_block(new_gateway_dir, uetr):
     async with run_bank(new_gateway_dir()) as hub, follow_ledger(hub):
         assert await hub.answers(name_listed_creditor(payment_on(uetr, -2))) == ["PDNG"]
-        assert await hub.screen() + await hub.decide(hits.confirm_hit) == ["BLCK"]
+        assert await hub.screen() + await hub.decide(confirm_hit) == ["BLCK"]
         assert await hub.answers(payment_on(uetr, -1)) + await hub.screen() == ["BLCK"]
         assert await hub.clear() + await hub.screen() == ["RJCT TM01"] * 2
 
@@ -185,7 +186,7 @@ async def test_paid_attempt_is_not_blocked_by_a_hit_after_a_restore(new_gateway_
         assert await hub.answers(first, second) == ["ACSC", "RJCT TM01"]
     async with run_bank(new_gateway_dir()) as hub:
         assert await hub.answers(second) + await hub.screen() == ["PDNG"]
-        assert await hub.decide(hits.confirm_hit) == ["ACSC"]
+        assert await hub.decide(confirm_hit) == ["ACSC"]
         assert await hub.answers(first) == ["BLCK"]
         execute_sql(hub.config.parent, "DELETE FROM iso_messages WHERE state = 3")
         assert await hub.answers(about(uetr, STATUS)) == ["ACSC"]
@@ -207,7 +208,7 @@ async def test_stored_rejection_of_an_earlier_release_is_not_repeated_after_a_hi
         earlier_release.setattr(RefundGate, "withhold", withhold_nothing)
         async with run_bank(folder) as hub:
             assert await hub.answers(payment) == ["RJCT RC04"]
-            assert await hub.screen() + await hub.decide(hits.confirm_hit) == []
+            assert await hub.screen() + await hub.decide(confirm_hit) == []
     async with run_bank(folder) as hub, serve(hub, net.gateways["bank-a"].hub_token) as call:
         assert "<TxSts>BLCK<" in await call(body=payment)
 

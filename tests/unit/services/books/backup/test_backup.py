@@ -20,6 +20,7 @@ from tallystick.services.books.people.erasure import load_subject_data
 from tallystick.services.compliance.cases.filing import file_alerts
 from tallystick.services.compliance.screening import hits as screening_hits
 from tallystick.services.compliance.screening import lists as screening_lists
+from tallystick.services.compliance.stops.orders import clear_hit, confirm_hit
 from tallystick.services.database.migration_runner import VERSION_TABLE, has_pending_migrations
 from tallystick.services.database.store import notes
 from tallystick.services.database.tables.gateway import GATEWAY
@@ -344,14 +345,14 @@ async def test_restore_keeps_newer_sanctions_lists_and_confirmations(site):
             for time_ms in range(3)
         ]
         for hit_id in ids[:2]:
-            screening_hits.clear_hit(store, BANK_VIEWER.bank, hit_id.hex(), 4)
+            clear_hit(store, BANK_VIEWER.bank, hit_id.hex(), 4)
         return ids
 
     def write_after_backup(store):
         publish(store, "un", 5)
         publish(store, "eu", 6)
         for hit_id in ids[1:]:
-            screening_hits.confirm_hit(store, BANK_VIEWER.bank, hit_id.hex(), 7)
+            confirm_hit(store, BANK_VIEWER.bank, hit_id.hex(), 7)
 
     def read_screening_state(store, vault):
         lists = screening_lists.list_versions(store)
@@ -402,7 +403,7 @@ async def test_restore_reopens_newer_screening_hits_and_requires_list_import(sit
             store, vault, [Finding(BANK_VIEWER.bank, party, (match,), account, payment)], 2
         )
         (hit,) = screening_hits.list_uncleared_hits(store, vault, BANK_VIEWER.bank)
-        screening_hits.confirm_hit(store, BANK_VIEWER.bank, hit.id.hex(), 3)
+        confirm_hit(store, BANK_VIEWER.bank, hit.id.hex(), 3)
 
     def read_hits(store, vault):
         hits = screening_hits.list_uncleared_hits(store, vault, BANK_VIEWER.bank, [account])

@@ -13,6 +13,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.services.books.people.erasure import delete_records, erase_subject
 from tallystick.services.compliance.screening import hits as screening_hits
 from tallystick.services.compliance.screening.lists import mark_lists_for_reimport
+from tallystick.services.compliance.stops.orders import clear_hit, confirm_hit
 from tallystick.services.database.tables.cases import ACCESS_LOG
 from tallystick.services.database.tables.screening import BLOCKED, HITS, LISTS, REQUESTS
 from tallystick.services.fraud.screening import loaded_lists, rescreening
@@ -62,7 +63,7 @@ async def test_cleared_hit_recurs_when_entry_or_name_changes(parties, database, 
         (blocked,) = await database.read(blocked_payments, bytes.fromhex(details.hit))
         assert (blocked.digest, blocked.amount_minor) == (alert.digest, 500)
         with pytest.raises(Refused):
-            await database.write_durably(screening_hits.clear_hit, BIRCH, details.hit, 2)
+            await database.write_durably(clear_hit, BIRCH, details.hit, 2)
         await bank.clear_latest_hit()
         bank.restart()
         await bank.publish_list(VARNIK, BRINEHOLM)
@@ -187,9 +188,7 @@ async def test_hit_survives_payee_removal_but_not_delisting(bank, parties):
     await bank.name(parties.own, "Oskel Varnik")
     await bank.publish_list(VARNIK)
     await bank.run_until_idle()
-    await bank.database.write_durably(
-        screening_hits.confirm_hit, ALDER, (await bank.read_alerts())[0][1].hit, 2
-    )
+    await bank.database.write_durably(confirm_hit, ALDER, (await bank.read_alerts())[0][1].hit, 2)
     (entry,) = await bank.database.read(payee_directory.list_entries, bank.vault, ALDER)
     await bank.database.write_durably(payee_directory.remove_payee, ALDER, entry.id, "test", 3)
     assert await bank.is_hit(parties.own, parties.payee)
