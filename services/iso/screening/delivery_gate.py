@@ -310,7 +310,7 @@ class DeliveryGate:
         if not bic or bic.encode() not in payment.document:
             return False
         (message,) = read([payment.document])
-        return is_withdrawal(message.content, bic)
+        return message.content is not None and is_withdrawal(message.content, bic)
 
 
 def find_withheld(connection: Connection, bank: int, keys: Collection[Key]) -> dict[Key, bool]:

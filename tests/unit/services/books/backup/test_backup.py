@@ -37,7 +37,7 @@ from tallystick.services.sql.leases import LEASES, create_lease_table
 from tests.books.customers import BANK_VIEWER
 from tests.books.keys import leave_draft
 from tests.books.purges import purge_now
-from tests.books.released_schemas import PREVIOUS_HEADS
+from tests.books.released_schemas import PREVIOUS_HEADS, revert_stopped_columns
 from tests.unit.services.books import installation as installations
 from tests.unit.services.books.installation import Installation
 from tests.unit.services.fraud.screening.screening_bank import blocked_payments
@@ -80,6 +80,7 @@ async def test_backup_of_the_previous_release_is_migrated_but_not_confirmed(site
     def imitate_running_release(store):
         for table in (CONFIRMATIONS, REQUIRED_REVISIONS):
             table.drop(store)
+        revert_stopped_columns(store)
         store.execute(text(f"DELETE FROM {VERSION_TABLE}"))
         heads = [{"head": head} for head in PREVIOUS_HEADS]
         store.execute(text(f"INSERT INTO {VERSION_TABLE} VALUES (:head)"), heads)

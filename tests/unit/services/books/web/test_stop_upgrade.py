@@ -13,16 +13,9 @@ from tallystick.services.database.tables.screening import STOPPED
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
+from tests.books.released_schemas import revert_stopped_columns
 from tests.unit.services.books.web.held_credits import hold_back
 from tests.unit.services.books.web.outgoing_hits import fund, lift_block, pass_deadline, submit_hit
-
-OLD_COLUMNS = (
-    "state VARCHAR(16)",
-    "is_waived BOOLEAN",
-    "lacks_order BOOLEAN",
-    "approved_action VARCHAR(16)",
-    "first_approver VARCHAR(160)",
-)
 
 
 @pytest.fixture(params=DATABASES)
@@ -33,12 +26,7 @@ def gateway(request, tmp_path):
 
 
 def store_old_states(connection, states):
-    """Give the table the columns of 0.6.0, with these states by reference."""
-    connection.exec_driver_sql("DROP INDEX screening_stopped_phase")
-    for name, _, _ in stop_facts._NEW_COLUMNS:
-        connection.exec_driver_sql(f"ALTER TABLE {STOPPED.name} DROP COLUMN {name}")
-    for definition in OLD_COLUMNS:
-        connection.exec_driver_sql(f"ALTER TABLE {STOPPED.name} ADD COLUMN {definition}")
+    revert_stopped_columns(connection)
     statement = sa.text(f"UPDATE {STOPPED.name} SET state = :state WHERE digest = :digest")
     connection.execute(statement, [{"digest": key, "state": states[key]} for key in states])
 
