@@ -30,14 +30,14 @@ from tallystick.wallet.keys.signers import LocalSigner
 OPERATOR_BIC: Final = "CBNKDEFF"
 
 
-def set_up_operator(party: Party, banks: list[str]) -> ReserveConfig:
+def set_up_operator(party: Party, banks: list[str], **settings: object) -> ReserveConfig:
     """Give the issuer a gateway and a reserve service for EUR with `bank setup`. Start neither."""
     staff = (*founding.APPROVERS, *founding.OFFICERS, founding.TREASURER)
     keys = {person: LocalSigner.generate().key.hex() for person in staff}
     values = founding.build_bank_settings(party.name, OPERATOR_BIC, party.first_port, keys, {})
     values["reserve"] = build_reserve_settings("EUR", OPERATOR_BIC, banks)
     founding.write_sanctions_list(party.folder, ["Drovenhal Shipping"])
-    (party.folder / SETTINGS_FILE).write_text(founding.format_toml(values))
+    (party.folder / SETTINGS_FILE).write_text(founding.format_toml(values | settings))
     party.run("bank", "setup", "--yes", with_root_keys=True)
     return load_config(BankFolder(party.folder).reserve_config)
 
