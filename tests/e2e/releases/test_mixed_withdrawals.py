@@ -37,10 +37,12 @@ def test_withdrawal_is_paid_out_between_releases(earlier, tmp_path, monkeypatch)
         network.found()
         network.consortium.parties[earlier].python = python
         issuer, bank = network.central_bank, network.bank_a
-        switches = {issuer.name: {}, bank.name: {}, earlier: EARLIER_SWITCHES}
-        rtgs = SimulatedRtgs(set_up_operator(issuer, [bank.name], **switches[issuer.name]))
+        is_bank_earlier = earlier == bank.name
+        switches = {} if is_bank_earlier else EARLIER_SWITCHES
+        rtgs = SimulatedRtgs(set_up_operator(issuer, [bank.name], **switches))
         issuer.start(BOOKS)
-        bank.set_up({"banks": [], **switches[bank.name]}, {})
+        switches = {"directory": True, **EARLIER_SWITCHES} if is_bank_earlier else {}
+        bank.set_up({"banks": [], **switches}, {})
         network.publish_directory()
         bank.start()
         folder = BankFolder(issuer.folder)
