@@ -74,7 +74,6 @@ from tallystick.services.database.view_models import (
 )
 from tallystick.services.database.visibility import PaymentDetail, Viewer
 from tallystick.services.personal_data.holdings import END_MS
-from tallystick.services.sql.batches import batched
 
 CASES_MAX: Final = 200
 """Maximum number of held payments per page."""
@@ -137,12 +136,10 @@ def require_held_payment(snapshot: ReadSnapshot, viewer: Viewer, digest: bytes) 
 
 def load_holds(snapshot: ReadSnapshot, viewer: Viewer, digests: Iterable[bytes]) -> Iterator[Case]:
     """Yield the visible payments with these digests that are or were held for review."""
-    query = select(snapshot.tables.waits).where(
-        review_case_condition(snapshot), _visible_holds_condition(snapshot, viewer)
-    )
-    for batch in batched(digests):
-        rows = snapshot.connection.execute(query.where(snapshot.tables.waits.c.digest.in_(batch)))
-        yield from _build_review_cases(snapshot, viewer, rows.all(), with_activity=False)
+    remaining = iter(digests)
+    while batch := list(islice(remaining, CASES_MAX)):
+        condition = snapshot.tables.waits.c.digest.in_(batch)
+        yield from _read_hold_page(snapshot, viewer, condition, CASES_MAX, None, False).cases
 
 
 def _read_hold_page(

@@ -174,16 +174,7 @@ def load_case_file(snapshot: ReadSnapshot, officer: Officer, number: int) -> Cas
     accounts = _list_case_accounts(snapshot, case, alerts)
     hits = build_hit_views(snapshot, key.bank, alerts)
     (summary,) = build_case_summaries(snapshot, officer, [case])
-    own = select_subject_cases(key.bank, accounts, () if accounts else [case.person])
-    keys = [named.id for named in summary.customers[:FLOWS_MAX]]
-    others = select(CASES).where(CASES.c.bank == key.bank, CASES.c.number != number)
-    others = others.order_by(CASES.c.number.desc()).limit(RELATED_MAX)
-    other_cases, customer_cases = (
-        build_case_summaries(
-            snapshot, officer, connection.execute(others.where(CASES.c.number.in_(numbers))).all()
-        )
-        for numbers in (own, union(own, *select_customer_cases(snapshot, key.bank, keys)))
-    )
+    other_cases, customer_cases = _list_related_cases(snapshot, officer, case, summary, accounts)
     other_case_alerts = bank_alerts.where(
         ALERTS.c.case_number.in_([row.number for row in customer_cases])
     )
@@ -223,6 +214,28 @@ def load_case_file(snapshot: ReadSnapshot, officer: Officer, number: int) -> Cas
         ledger_events=ledger_events,
         stopped_payments=build_payment_views(snapshot, key),
     )
+
+
+def _list_related_cases(
+    snapshot: ReadSnapshot,
+    officer: Officer,
+    case: Row[Any],
+    summary: CaseSummary,
+    accounts: Sequence[bytes],
+) -> list[tuple[CaseSummary, ...]]:
+    """Return a case's `other_cases` and `customer_cases`."""
+    own = select_subject_cases(case.bank, accounts, () if accounts else [case.person])
+    keys = [named.id for named in summary.customers[:FLOWS_MAX]]
+    others = select(CASES).where(CASES.c.bank == case.bank, CASES.c.number != case.number)
+    others = others.order_by(CASES.c.number.desc()).limit(RELATED_MAX)
+    queries = (
+        others.where(CASES.c.number.in_(numbers))
+        for numbers in (own, union(own, *select_customer_cases(snapshot, case.bank, keys)))
+    )
+    return [
+        build_case_summaries(snapshot, officer, snapshot.connection.execute(query).all())
+        for query in queries
+    ]
 
 
 def _list_hold_digests(alerts: Sequence[AlertView], history: Sequence[CaseEvent]) -> set[bytes]:

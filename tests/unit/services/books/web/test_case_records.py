@@ -15,12 +15,12 @@ from tallystick.services.books.compliance.cases.export_verification import verif
 from tallystick.services.compliance.alerts import AlertSide, AlertSource, NewAlert, raise_alerts
 from tallystick.services.compliance.cases.filing import file_alerts
 from tallystick.services.database.cursor import parse_position
+from tests.books.account_holders import Staff, holder, new_ibans
 from tests.books.hit_bank import open_hit_bank
 from tests.books.hub_customers import BAKER, ERIKA, MAX, make_order, serve_hub_bank
 from tests.books.ledgers import ALDER
 from tests.books.page_client import PageClient
 from tests.books.receiving_bank import open_receiving_bank
-from tests.unit.services.books.people.test_account_holders import Staff, holder, new_ibans
 from tests.unit.services.books.web.fake_bank import controls_path
 
 

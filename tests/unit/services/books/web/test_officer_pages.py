@@ -6,29 +6,13 @@ import pytest
 from lxml import html
 
 from tallystick.services.compliance.cases.actions import CaseAction, CaseChange, change_case
-from tallystick.services.compliance.cases.customer_freezes import (
-    RESUMPTION_MS_MAX,
-    freeze_customer,
-    read_freeze_state,
-)
-from tallystick.services.database.store.customer_payments import (
-    CustomerPayment,
-    add_customer_payments,
-)
 from tallystick.services.database.visibility import Officer, Viewer
+from tests.books.account_holders import Staff, holder, new_ibans
 from tests.books.hit_bank import open_hit_bank
 from tests.books.hub_customers import serve_hub_bank
 from tests.books.ledgers import ALDER
 from tests.books.receiving_bank import open_receiving_bank
 from tests.books.reviewers import submit_signed
-from tests.unit.services.books.people.test_account_holders import Staff, holder, new_ibans
-from tests.unit.services.books.web.test_pending_screening import (
-    new_id,
-    queue_clear_payment,
-    settle,
-    store_name,
-    write,
-)
 
 
 @pytest.fixture(scope="module")
@@ -232,42 +216,3 @@ def test_name_in_a_joint_accounts_payment_is_no_alias_of_a_holder(staff):
     assert "Also named" not in staff.read_page("K-Uwe Roth")
     staff.pay("U. Roth", own)
     assert "Also named U. Roth in an outgoing payment." in staff.read_page("K-Uwe Roth")
-
-
-@pytest.mark.parametrize("is_cleared_first", [False, True])
-def test_freeze_stays_in_force_when_a_paused_payments_hit_is_cleared(tmp_path, is_cleared_first):
-    with open_receiving_bank(tmp_path) as gateway:
-        bank, ledger, vault = gateway.bank, gateway.ledger, gateway.vault
-        person, id_ = vault.get_or_create_person(f"iban:{new_ibans(1)[0]}"), new_id()
-        queue_clear_payment(gateway, 1_00, id_)
-        row = CustomerPayment(id_, gateway.account.account, ALDER, None, "USD", 1, 0, person=person)
-        write(gateway, add_customer_payments, [row])
-        store_name(gateway, id_, "Dorran Maelwick")
-        bank.publish("Dorran Maelwick")
-
-        def freeze():
-            order = {
-                "name": "Wim",
-                "author": "operator",
-                "reason": "Order.",
-                "now_ms": ledger.now_ms,
-            }
-            write(gateway, freeze_customer, vault, ALDER, person, **order)
-
-        def clear():
-            gateway.harness.clock.ms = ledger.now_ms
-            assert bank.decide("Dorran Maelwick", "clear_hit").status == 303
-
-        def read_state():
-            return gateway.run(
-                gateway.harness.books.run_query(read_freeze_state, vault, ALDER, person)
-            )
-
-        for step in (clear, freeze) if is_cleared_first else (freeze, clear):
-            ledger.now_ms += 1_000
-            step()
-        assert read_state() == ("pending" if is_cleared_first else "in_force")
-        ledger.now_ms += RESUMPTION_MS_MAX
-        assert settle(gateway, 1_00) == 1_00
-        gateway.harness.index_new_blocks()
-        assert read_state() == "in_force"

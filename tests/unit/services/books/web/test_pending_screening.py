@@ -15,7 +15,11 @@ from tallystick.network.wire.transactions import Attest, Restrict, Subject
 from tallystick.network.wire.transactions.controls import Assessment, RestrictionFlag
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.compliance.cases import pending_payments
-from tallystick.services.compliance.cases.customer_freezes import freeze_customer
+from tallystick.services.compliance.cases.customer_freezes import (
+    RESUMPTION_MS_MAX,
+    freeze_customer,
+    read_freeze_state,
+)
 from tallystick.services.compliance.restores.reopening import reopen_decisions
 from tallystick.services.compliance.screening import requests
 from tallystick.services.compliance.screening.hits import ScreenedParty
@@ -35,7 +39,7 @@ from tallystick.services.iso.store.stored_messages import split_subject_ids
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER
-from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
+from tests.books.receiving_bank import AMOUNT_MINOR, make_iban, open_receiving_bank
 from tests.books.settlement import SCREENING_ROW
 from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
 
@@ -267,3 +271,42 @@ def test_payment_to_a_frozen_customer_is_withheld_until_officers_lift_the_freeze
     assert gateway.bank.decide(name, "clear_hit").status == 303
     gateway.work(5)
     assert gateway.is_delivered(incoming)
+
+
+@pytest.mark.parametrize("is_cleared_first", [False, True])
+def test_freeze_stays_in_force_when_a_paused_payments_hit_is_cleared(tmp_path, is_cleared_first):
+    with open_receiving_bank(tmp_path) as gateway:
+        bank, ledger, vault = gateway.bank, gateway.ledger, gateway.vault
+        person, id_ = vault.get_or_create_person(f"iban:{make_iban()}"), new_id()
+        queue_clear_payment(gateway, 1_00, id_)
+        row = CustomerPayment(id_, gateway.account.account, ALDER, None, "USD", 1, 0, person=person)
+        write(gateway, add_customer_payments, [row])
+        store_name(gateway, id_, "Dorran Maelwick")
+        bank.publish("Dorran Maelwick")
+
+        def freeze():
+            order = {
+                "name": "Wim",
+                "author": "operator",
+                "reason": "Order.",
+                "now_ms": ledger.now_ms,
+            }
+            write(gateway, freeze_customer, vault, ALDER, person, **order)
+
+        def clear():
+            gateway.harness.clock.ms = ledger.now_ms
+            assert bank.decide("Dorran Maelwick", "clear_hit").status == 303
+
+        def read_state():
+            return gateway.run(
+                gateway.harness.books.run_query(read_freeze_state, vault, ALDER, person)
+            )
+
+        for step in (clear, freeze) if is_cleared_first else (freeze, clear):
+            ledger.now_ms += 1_000
+            step()
+        assert read_state() == ("pending" if is_cleared_first else "in_force")
+        ledger.now_ms += RESUMPTION_MS_MAX
+        assert settle(gateway, 1_00) == 1_00
+        gateway.harness.index_new_blocks()
+        assert read_state() == "in_force"
