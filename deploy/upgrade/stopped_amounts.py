@@ -23,7 +23,7 @@ from tallystick.services.compliance.stops.store import StoppedPayment, has_hit
 from tallystick.services.database.queries.name_lookup import load_assets_by_code
 from tallystick.services.database.queries.rejection_advice import format_money
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.database.tables.gateway import MESSAGES
+from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES
 from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.database.tables.screening import HITS, REQUESTS, STOPPED
 from tallystick.services.iso.screening.return_orders import is_ordered_return
@@ -40,6 +40,10 @@ _MISSED_LEGS: Final = (
 _RETURNED_TWICE: Final = (
     "These credits were released although the gateway had stored their return. Ask your payment "
     "hub whether it booked them, and check whether the return was paid too"
+)
+_REJECTED: Final = (
+    "These outgoing amounts are blocked or seized for a hit, although the hub got RJCT. Check "
+    "that it has not refunded them. Their cases ask for that before a seizure"
 )
 _OLD_ORDERS: Final = (
     "These held credits have a signed order to return them, which the upgrade carries out while "
@@ -83,9 +87,17 @@ def _iter_findings(snapshot: ReadSnapshot, bank: int) -> Iterator[tuple[str, Sto
         payment = StoppedPayment(*terms)
         if state == "released" and _has_ordered_return(snapshot, payment):
             yield _RETURNED_TWICE, payment
-        if not (payment.is_incoming and has_standing_hit):
+        if not has_standing_hit:
             continue
         block = blocks.read_block(payment.account, payment.digest, payment.asset)
+        if not payment.is_incoming:
+            is_rejected = ANSWERS.c.message == MESSAGES.c.number, ANSWERS.c.status == "RJCT"
+            rejection = select(ANSWERS.c.id).where(MESSAGES.c.key == payment.payment, *is_rejected)
+            if connection.scalar(rejection.limit(1)) and (
+                block.blocked_minor or block.seized_minor
+            ):
+                yield _REJECTED, payment
+            continue
         is_short = block.blocked_minor + block.seized_minor < payment.amount_minor
         request = select(REQUESTS.c.key).filter_by(
             key=inbound_message_key(payment.payer, payment.payment)
@@ -127,7 +139,7 @@ def _has_ordered_return(snapshot: ReadSnapshot, payment: StoppedPayment) -> bool
     rows = snapshot.connection.execute(
         select(MESSAGES.c.people, MESSAGES.c.sealed).where(is_return)
     )
-    messages = decrypt_intact(lambda group: decrypt_messages(vault, group), rows.tuples().all())
+    messages = decrypt_intact(lambda group: decrypt_messages(vault, group), rows.all())
     return any(
         message
         and isinstance(message.content, Return)

@@ -147,7 +147,9 @@ class StopModel:
                 state = state._replace(
                     is_released=True, is_manual=facts.is_manual, credited=credited
                 )
-                is_allowed = is_clear or (is_licensed and not self.is_incoming)
+                is_allowed = is_clear or (
+                    is_licensed and (state.may_be_released or not self.is_incoming)
+                )
                 state = _require(state, not facts.blocked_minor, "released before the lift")
                 return _require(state, is_allowed, "released under a hit")
             case Step.RETURN:

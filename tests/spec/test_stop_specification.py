@@ -34,7 +34,7 @@ MUTANTS = {
         "if facts.verdict in (Verdict.CLEAR, Verdict.UNSCREENED) or",
         "credit",
     ),
-    "licenses a credit": ("(is_licensed and not facts.is_incoming)", "is_licensed", "credit"),
+    "licenses a credit": ("(is_licensed and may_be_licensed)", "is_licensed", "credit"),
     "licenses an open hit": (
         "= facts.verdict is Verdict.CONFIRMED and facts.is_lifted",
         "= facts.is_lifted",

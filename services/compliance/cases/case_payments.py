@@ -18,7 +18,7 @@ from tallystick.services.compliance.stops import store
 from tallystick.services.compliance.stops.decisions import FINISHED_PHASES, Phase, Verdict
 from tallystick.services.compliance.stops.facts import Stop, read_stops
 from tallystick.services.compliance.stops.orders import sign_order
-from tallystick.services.compliance.stops.signatures import PaymentAction, build_payment_release
+from tallystick.services.compliance.stops.signatures import PaymentAction
 from tallystick.services.compliance.stops.views import (
     REFUSED_PHASES,
     Description,
@@ -124,7 +124,7 @@ def build_payment_views(snapshot: ReadSnapshot, key: CaseKey) -> tuple[StoppedPa
 def find_first_approval(snapshot: ReadSnapshot, stop: Stop) -> tuple[str | None, str | None]:
     """Return the action that waits for a second signature and its first signer, or two Nones."""
     for action, name in _ACTION_NAMES.items():
-        release = build_payment_release(action, stop.payment, stop.return_id)
+        release = stop.build_release(action)
         if signer := signed_log.find_first_signer(snapshot.connection, stop.payment.bank, release):
             return name, signer
     return None, None
@@ -184,7 +184,7 @@ def decide_payment(
     if error:
         raise bad_field_error(error)
     policy = signed_log.read_policy(snapshot.connection, key.bank)
-    release = build_payment_release(action, stop.payment, stop.return_id)
+    release = stop.build_release(action)
     is_complete = sign_order(snapshot.connection, stop, release, signature)
     text = signed_log.name_signer(policy, release, signature, user, event.text)
     return replace(event, kind=event.kind if is_complete else first_kind, text=text)

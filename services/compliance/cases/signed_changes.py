@@ -21,7 +21,7 @@ from tallystick.services.compliance.screening.policy import (
     get_subject,
 )
 from tallystick.services.compliance.stops.facts import read_stops
-from tallystick.services.compliance.stops.signatures import PAYMENT_ACTIONS, build_payment_release
+from tallystick.services.compliance.stops.signatures import PAYMENT_ACTIONS
 from tallystick.services.compliance.stops.store import load_by_digest
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.store import access_log
@@ -54,7 +54,7 @@ def list_case_statements(snapshot: ReadSnapshot, bank: int, case: CaseFile) -> l
     hits = load_hits(connection, vault, bank, [bytes.fromhex(hit.id) for hit in case.hits])
     digests = [bytes.fromhex(payment.reference) for payment in case.stopped_payments]
     changes = [releases.build_clearance(hit) for hit in hits] + [
-        build_payment_release(action, stop.payment, stop.return_id)
+        stop.build_release(action)
         for stop in read_stops(snapshot, load_by_digest(connection, bank, digests))
         for action in PAYMENT_ACTIONS
     ]

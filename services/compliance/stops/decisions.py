@@ -97,7 +97,7 @@ class Facts(NamedTuple):
     """Whether a block, or a transaction from before a restore, may be missing from the books."""
     is_released: bool = False
     may_be_released: bool = False
-    """Whether a restore may have lost its release, and officers have not ruled that out."""
+    """Whether the hub may have booked it without a record, and officers have not ruled that out."""
     needs_recorded_release: bool = False
     """Whether it will be credited by hand, and has had no block whose lift could record that."""
     is_manual: bool = False
@@ -142,7 +142,8 @@ def decide(facts: Facts) -> Decision:
     if facts.is_seized_in_full and not _has_valid_order(facts):
         return Decision(Phase.CONFLICT if facts.has_other_return else Phase.SEIZED, _wait(facts))
     is_licensed = facts.verdict is Verdict.CONFIRMED and facts.is_lifted_by_reviewers
-    if facts.verdict is Verdict.CLEAR or (is_licensed and not facts.is_incoming):
+    may_be_licensed = not facts.is_incoming or facts.may_be_released  # then the hub has booked it
+    if facts.verdict is Verdict.CLEAR or (is_licensed and may_be_licensed):
         return _decide_release(facts)
     if facts.verdict is Verdict.UNSCREENED:
         return Decision(Phase.RELEASING, Step.RECHECK)

@@ -46,7 +46,7 @@ def _list_retention_records(
         freezes = select(HITS.c.found_ms).where(is_frozen, HITS.c.person.in_(batch))
         records += [Record(found_ms, {}, is_open=True) for found_ms in connection.scalars(freezes)]
     conditions = [store.has_hit(HITS.c.person.in_(subject.ids))]
-    held_keys = select(REQUESTS.c.key).filter_by(is_clear=False)
+    held_keys = select(REQUESTS.c.key).where(REQUESTS.c.commitment.is_not(None))
     for keys in batched(find_linked_records(connection, screening_requests.KIND, subject.ids)):
         for key in connection.scalars(held_keys.where(REQUESTS.c.key.in_(keys))).all():
             payer, payment_id = screening_requests.split_request_key(key)

@@ -21,7 +21,7 @@ from tallystick.services.compliance.screening.credit_legs import (
 )
 from tallystick.services.compliance.screening.hits import HitState
 from tallystick.services.compliance.screening.lists import read_current_digest
-from tallystick.services.compliance.screening.policy import Policy
+from tallystick.services.compliance.screening.policy import Policy, Release
 from tallystick.services.compliance.screening.requests import (
     inbound_message_key,
     list_gateway_accounts,
@@ -46,7 +46,9 @@ from tallystick.services.compliance.stops.signatures import (
     LogSignatures,
     PaymentAction,
     Signatures,
+    build_denial,
     build_payment_release,
+    build_return_order,
 )
 from tallystick.services.compliance.stops.store import IS_OPEN_MESSAGE, StoppedPayment
 from tallystick.services.database.cursor import decode_position
@@ -57,7 +59,7 @@ from tallystick.services.database.queries.bank_accounts import (
 from tallystick.services.database.queries.gaps import list_blocking_gaps
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.cases import CASE_EVENTS
-from tallystick.services.database.tables.gateway import MESSAGES
+from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES
 from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.database.tables.restores import RESTORES
@@ -87,6 +89,12 @@ _IS_DELIVERABLE: Final = exists().where(
 _REQUEST: Final = select(
     *REQUESTS.c["is_screened", "is_clear", "lists"], _IS_DELIVERABLE.label("is_deliverable")
 ).where(REQUESTS.c.key == bindparam("key"), REQUESTS.c.account == bindparam("account"))
+_MESSAGE: Final = select(
+    IS_OPEN_MESSAGE.label("is_open"),
+    exists()
+    .where(ANSWERS.c.message == MESSAGES.c.number, ANSWERS.c.status == "RJCT")
+    .label("is_rejected"),
+).where(MESSAGES.c.key == bindparam("key"))
 
 
 class Stop(NamedTuple):
@@ -105,8 +113,6 @@ class Stop(NamedTuple):
     """False for an outgoing payment that has not reached the ledger."""
     return_id: bytes | None = None
     """The id of the open return, or else of the next one."""
-    is_repaid: bool = False
-    """Whether the whole amount has gone back, with or without an order."""
 
     @property
     def phase(self) -> Phase:
@@ -120,6 +126,14 @@ class Stop(NamedTuple):
     def request_key(self) -> bytes:
         """The key of an incoming payment's screening request."""
         return inbound_message_key(self.payment.payer, self.payment.payment)
+
+    def build_release(self, action: PaymentAction) -> Release:
+        """Return what reviewers sign now for this action."""
+        if action == "return_payment":
+            return build_return_order(self.payment, self.return_id)
+        if self.phase is Phase.MAY_BE_RELEASED:
+            return build_denial(self.payment)
+        return build_payment_release(action, self.payment)
 
 
 class _Plan(msgspec.Struct):
@@ -217,11 +231,17 @@ class StopReader:
                 plan.reference == payment.digest.hex() and plan.amount_minor <= rest_minor
                 for plan in (self._plans if block.placed_minor else ())
             ),
-            is_waived=self._is_signed("waive_step", payment),
+            is_waived=self._is_signed(build_payment_release("waive_step", payment)),
         )
         stop = Stop(payment, facts, {row.id: row.state for row in rows}, block)
         stop = self._read_incoming(stop) if payment.is_incoming else self._read_outgoing(stop)
-        return stop._replace(facts=stop.facts._replace(has_funds=self._has_funds(stop)))
+        facts = stop.facts._replace(has_funds=self._has_funds(stop))
+        if facts.may_be_released and self._is_signed(build_denial(payment)):
+            facts = facts._replace(may_be_released=False)
+        is_licensed = facts.is_lifted_by_reviewers and facts.verdict is Verdict.CONFIRMED
+        if facts.may_be_released and facts.is_incoming and is_licensed:
+            facts = facts._replace(is_manual=True)  # so that its message is not delivered
+        return stop._replace(facts=facts)
 
     def _read_outgoing(self, stop: Stop) -> Stop:
         payment, facts, block = stop.payment, stop.facts, stop.block
@@ -238,12 +258,18 @@ class StopReader:
             facts = facts._replace(can_block=facts.can_block and self._was_funded(payment, debit))
         hits = self._verify_clearances(stop.hits)
         facts = facts._replace(verdict=combine_hits(hits.values()), transfer=debit.transfer)
-        query = select(MESSAGES.c.number).where(MESSAGES.c.key == payment.payment, IS_OPEN_MESSAGE)
-        is_gateways = payment.account in self.gateway_accounts
+        message = None
+        if payment.account in self.gateway_accounts:
+            message = self._connection.execute(_MESSAGE, {"key": payment.payment}).first()
+        awaits_gateway = bool(message and message.is_open) and not facts.is_manual
+        if facts.is_released and awaits_gateway:  # its RJCT is claimed, but not stored yet
+            facts = facts._replace(is_released=False, may_be_released=True)
+        elif message and message.is_rejected:  # releases up to 0.6.0 sent RJCT without a claim
+            facts = facts._replace(may_be_released=True)
         return stop._replace(
             facts=self._apply_restore(facts, block, payment.stopped_ms),
             hits=hits,
-            awaits_gateway=is_gateways and self._connection.scalar(query) is not None,
+            awaits_gateway=awaits_gateway,
             is_ordered=debit.is_ordered,
         )
 
@@ -261,10 +287,13 @@ class StopReader:
         stop = self._read_message(stop, repayments.has_unique_uetr)
         credit_ms = read_time_ms(snapshot, repayments.credit_position)
         facts = self._apply_restore(stop.facts, stop.block, credit_ms)
-        if snapshot.gaps and not facts.is_released:  # a gap may hide a block or a return
+        if snapshot.gaps and not facts.is_released:  # a gap may hide a return or a seizure
             height = decode_position(max(0, repayments.credit_position)).height
             has_gap = bool(list_blocking_gaps(snapshot, payment.account, height))
-            facts = facts._replace(is_in_doubt=facts.is_in_doubt or has_gap)
+            facts = facts._replace(
+                is_in_doubt=facts.is_in_doubt or has_gap,
+                may_be_released=facts.may_be_released or snapshot.gaps[-1].last >= height,
+            )
         if payment.account == self._withdrawal_account:
             # The reserve service may have paid it out, and all withdrawals share one balance.
             facts = facts._replace(can_block=False, is_returnable=False)
@@ -274,10 +303,10 @@ class StopReader:
         facts = facts._replace(
             transfer=transfer,
             is_returnable=facts.is_returnable and return_id is not None,
-            has_order=self._is_signed("return_payment", payment, return_id),
+            has_order=self._is_signed(build_return_order(payment, return_id)),
             has_other_return=repayments.has_any and transfer is not Transfer.SETTLED,
         )
-        return stop._replace(facts=facts, return_id=return_id, is_repaid=bool(repayments.in_full))
+        return stop._replace(facts=facts, return_id=return_id)
 
     def _read_message(self, stop: Stop, has_unique_uetr: bool) -> Stop:
         """Add the verdict, and what follows from having or lacking the credit's message."""
@@ -302,7 +331,8 @@ class StopReader:
             verdict=verdict,
             is_manual=is_manual,
             needs_recorded_release=lacks_message and not block.placed_minor,
-            is_returnable=has_unique_uetr if is_unapplied else request is not None,
+            is_returnable=(request is not None and not is_unapplied)
+            or (has_unique_uetr and (is_unapplied or facts.is_seized_in_full)),
         )
         if facts.is_released and awaits_gateway:  # a restore has lost the message's delivery
             facts = facts._replace(is_released=False, may_be_released=True)
@@ -339,7 +369,9 @@ class StopReader:
         is_recent = self._snapshot.as_of.time_ms <= self.restored_ms + CONTROL_VALID_MS
         return facts._replace(
             is_in_doubt=facts.is_in_doubt or is_recent,
-            may_be_released=facts.may_be_released or (was_unblocked and not facts.is_waived),
+            may_be_released=facts.may_be_released or was_unblocked,
+            is_lifted_by_reviewers=facts.is_lifted_by_reviewers
+            and not (facts.is_incoming and block.reviewers_lift_ms <= self.restored_ms),
         )
 
     def _has_funds(self, stop: Stop) -> bool:
@@ -362,10 +394,7 @@ class StopReader:
         unsigned = self._signatures.find_unsigned_hits(self._connection, self._bank, cleared_ids)
         return {id_: "open" if id_ in unsigned else state for id_, state in states.items()}
 
-    def _is_signed(
-        self, action: PaymentAction, payment: StoppedPayment, return_id: bytes | None = None
-    ) -> bool:
-        release = build_payment_release(action, payment, return_id)
+    def _is_signed(self, release: Release) -> bool:
         return self._policy.has_release(release.sentence) and self._signatures.is_signed(
             self._connection, self._bank, release
         )

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from sqlalchemy import Connection, func, select
+from sqlalchemy import Connection, exists, func, select
 
 from tallystick.services.compliance.screening.hits import HitState
 from tallystick.services.compliance.screening.requests import list_gateway_accounts
@@ -21,13 +21,17 @@ from tallystick.services.compliance.stops.store import StoppedPayment
 from tallystick.services.compliance.stops.transfers import list_attempts_up_to, read_outcomes
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.store.access_log import lock_access_log_head
+from tallystick.services.database.tables.gateway import MESSAGES
 from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
 from tallystick.services.sql.batches import batched
 
+_IS_REFUNDED: Final = STOPPED.c.released_ms.is_not(None) & ~exists().where(
+    MESSAGES.c.key == BLOCKED.c.payment, store.IS_OPEN_MESSAGE
+)
 _OUTGOING_HITS: Final = (
     select(BLOCKED.c.payment, BLOCKED.c.hit, HITS.c.state, BLOCKED.c.digest, HITS.c.decided_ms)
-    .add_columns(HITS.c.is_dormant, STOPPED.c.released_ms)
+    .add_columns(HITS.c.is_dormant, _IS_REFUNDED.label("is_refunded"))
     .join_from(BLOCKED, HITS, HITS.c.id == BLOCKED.c.hit)
     .outerjoin(STOPPED, STOPPED.c.digest == BLOCKED.c.digest)
     .where(STOPPED.c.digest.is_(None) | (STOPPED.c.account == STOPPED.c.payer))
@@ -130,7 +134,7 @@ def read_payment_hits(
 ) -> dict[bytes, list[PaymentHit]]:
     """Return the hits of each of the gateway's payments, and those of its earlier attempts.
 
-    The hits from which the payment has been released no longer count.
+    The hits from which the payment has been released no longer count once its RJCT is stored.
     """
     attempts = {id_: list_attempts_up_to(id_) for id_ in ids}
     query = _OUTGOING_HITS.where(BLOCKED.c.payer.in_({payer, *list_gateway_accounts(connection)}))
@@ -138,7 +142,7 @@ def read_payment_hits(
     for batch in batched(set[bytes]().union(*attempts.values())):
         for row in connection.execute(query.where(BLOCKED.c.payment.in_(batch))):
             hits[row.payment].append(PaymentHit(*row[1:-1]))
-            if row.released_ms is not None:
+            if row.is_refunded:
                 released.add((row.payment, row.hit))
     return {
         id_: [hit for attempt in group for hit in hits[attempt] if (id_, hit.id) not in released]

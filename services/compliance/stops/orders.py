@@ -17,9 +17,10 @@ from tallystick.services.compliance.screening.requests import rescreen_messages
 from tallystick.services.compliance.stops import store
 from tallystick.services.compliance.stops.facts import Stop
 from tallystick.services.compliance.stops.signatures import (
+    build_denial,
     void_orders,
 )
-from tallystick.services.database.tables.screening import BLOCKED, HITS
+from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
 from tallystick.services.sql.changes import Topic, change_rows
 
 
@@ -87,6 +88,8 @@ def reconsider_payments(connection: Connection, bank: int, hit_id: bytes, is_cha
 def sign_order(connection: Connection, stop: Stop, release: Release, signature: str) -> bool:
     """Record a reviewer's signature on a return or a waiver. Return whether it is the second."""
     is_complete = signed_log.add_signature(connection, stop.payment.bank, release, signature)
+    if is_complete and release == build_denial(stop.payment):  # any recorded release had no effect
+        store.update_payments(connection, STOPPED.c.digest == stop.payment.digest, released_ms=None)
     store.wake_payments(connection, [stop.payment.digest])
     return is_complete
 

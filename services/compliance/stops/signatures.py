@@ -7,7 +7,7 @@ from typing import Final, Literal, Protocol
 import msgspec
 from sqlalchemy import Connection
 
-from tallystick.network.proofs.uetr_ids import parse_uetr_id
+from tallystick.network.proofs.uetr_ids import derive_return_ids
 from tallystick.services.compliance.screening import signed_log
 from tallystick.services.compliance.screening.hits import load_hits
 from tallystick.services.compliance.screening.policy import Release, Revocation
@@ -54,16 +54,24 @@ class LogSignatures:
 
 
 def build_payment_release(
-    action: PaymentAction, payment: StoppedPayment, return_id: bytes | None = None
+    action: PaymentAction, payment: StoppedPayment, *scope: object
 ) -> Release:
-    """Return what reviewers sign. An order is valid only for the attempt with `return_id`."""
+    """Return what reviewers sign. It is valid only for the same `scope`."""
     accounts, amount = (payment.account, payment.payer), (payment.asset, payment.amount_minor)
-    content: list[object] = [payment.digest, payment.payment, accounts, amount]
-    attempt = parse_uetr_id(return_id) if return_id and action == "return_payment" else None
-    if attempt and attempt.attempt > 1:  # the stored orders of 0.6.0 name no attempt
-        content.append(attempt.attempt)
+    content = payment.digest, payment.payment, accounts, amount, *scope
     content_hash = sha256(msgspec.msgpack.encode(content)).digest()
     return Release(describe_action(action, payment.digest.hex()), content_hash)
+
+
+def build_return_order(payment: StoppedPayment, return_id: bytes | None) -> Release:
+    """Return the order for one attempt. The first has no number, like the orders of 0.6.0."""
+    is_first = return_id in (None, *derive_return_ids(payment.payment)[:1])
+    return build_payment_release("return_payment", payment, *(() if is_first else (return_id,)))
+
+
+def build_denial(payment: StoppedPayment) -> Release:
+    """Return the waiver with which officers state that the hub has not booked a payment."""
+    return build_payment_release("waive_step", payment, "not booked")
 
 
 def void_orders(connection: Connection, bank: int, digests: Iterable[bytes]) -> None:

@@ -30,10 +30,7 @@ from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
 from tallystick.services.sql.batches import batched, find_present
 from tallystick.services.sql.changes import Topic, announce, change_rows
 
-WAIVED: Final = "waived"
-"""Replaces the `last_phase` of a payment whose alert officers have waived."""
-UNFINISHED: Final = (*sorted(set(Phase) - FINISHED_PHASES), WAIVED)
-IS_UNFINISHED: Final = STOPPED.c.last_phase.in_(UNFINISHED)
+IS_UNFINISHED: Final = STOPPED.c.last_phase.in_(sorted(map(str, set(Phase) - FINISHED_PHASES)))
 IS_OPEN_MESSAGE: Final = MESSAGES.c.state.in_((int(State.RELEASED), int(State.SIGNED)))
 
 

@@ -42,9 +42,9 @@ _OUTSTANDING: Final = {
         "until its balance covers the amount."
     ),
     Phase.MAY_BE_RELEASED: (
-        "The database was restored, and the amount may have been released before. Ask your "
+        "The amount may have been released without a record, as before a restore. Ask your "
         "payment hub. If it has not booked the payment, waive this step to allow a return or a "
-        "seizure. If it has, reviewers must lift the block."
+        "seizure. If it has, reviewers must lift the block, which records the release."
     ),
     Phase.LIFTED_BY_REVIEWERS: f"Reviewers have lifted the block, but a hit stands. {_BY_HAND}",
     Phase.NEEDS_LIFT: "Only a reviewer can lift the amount's block. Sign its release.",
@@ -123,7 +123,7 @@ def count_by_phase(
     query = select(STOPPED.c.last_phase, func.count()).where(IS_UNFINISHED, STOPPED.c.bank == bank)
     if only_incoming:
         query = query.where(STOPPED.c.account != STOPPED.c.payer)
-    return Counter(dict(connection.execute(query.group_by(STOPPED.c.last_phase)).tuples().all()))
+    return Counter(dict(connection.execute(query.group_by(STOPPED.c.last_phase)).all()))
 
 
 def _summarize(stop: Stop) -> PaymentState:
@@ -139,6 +139,8 @@ def _summarize(stop: Stop) -> PaymentState:
 
 def _describe_status(stop: Stop) -> str:
     facts, state = stop.facts, _summarize(stop)
+    if state == "released" and facts.is_manual and facts.verdict is not Verdict.CLEAR:
+        return "Released, but a hit stands. Book nothing that you have not booked already."
     if state == "released" and facts.is_manual and facts.seized_minor:
         return "A part was seized, and the rest is released. Book that rest by hand."
     if state == "released" and facts.is_manual:
@@ -153,6 +155,8 @@ def _describe_status(stop: Stop) -> str:
         return "Its return is being cancelled, because no order for it is in force."
     if state in ("returning", "return_sent"):
         return "Being returned to the payer."
+    if facts.is_seized_in_full:
+        return "Seized."
     if state == "stopped":
         return "Stopped."
     if stop.payment.return_message is not None:

@@ -11,10 +11,11 @@ from sqlalchemy import Connection, select, update
 
 from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Restrict
+from tallystick.network.wire.transactions import Restrict, Seize
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.services.compliance.screening.requests import delete_requests
 from tallystick.services.compliance.stops import store
-from tallystick.services.compliance.stops.decisions import Phase, Step, Verdict
+from tallystick.services.compliance.stops.decisions import Phase, Step, Transfer, Verdict
 from tallystick.services.compliance.stops.facts import FORBIDDEN, Stop, StopReader
 from tallystick.services.compliance.stops.signatures import Signatures
 from tallystick.services.compliance.stops.views import ALERT_PHASES
@@ -74,9 +75,10 @@ class StopWorker:
             return set(), snapshot.last_position
         blocks = snapshot.tables.controls.restrictions.c
         is_stopped = select(STOPPED.c.digest).filter_by(digest=blocks.reference).exists()
+        is_by_reviewer = blocks.kind.in_((NUMBER_BY_KIND[Restrict], NUMBER_BY_KIND[Seize]))
         query = select(blocks.reference).where(
             blocks.position.between(self._position + 1, snapshot.last_position),
-            is_stopped | (blocks.reference == OVERFLOW_REFERENCE),
+            is_stopped | ((blocks.reference == OVERFLOW_REFERENCE) & is_by_reviewer),
         )
         return set(snapshot.connection.scalars(query)), snapshot.last_position
 
@@ -144,7 +146,7 @@ def _plan_update(stop: Stop, draft: Restrict | None, now_ms: int) -> dict[str, o
     payment, facts, phase = stop.payment, stop.facts, stop.phase
     delay_ms = min(RECHECK_MS_MAX, max(RECHECK_MS, (now_ms - payment.stopped_ms) // 20))
     values: dict[str, object] = {
-        "last_phase": store.WAIVED if facts.is_waived and phase in ALERT_PHASES else phase.value,
+        "last_phase": _index_phase(stop).value,
         "due_ms": None if stop.step is Step.WAIT else now_ms + (RECHECK_MS if draft else delay_ms),
     }
     if not facts.is_short and phase != payment.last_phase:
@@ -158,6 +160,16 @@ def _plan_update(stop: Stop, draft: Restrict | None, now_ms: int) -> dict[str, o
         values |= {"released_ms": released_ms, "is_manual": facts.is_manual, "due_ms": None}
         values["last_phase"] = Phase.RELEASED.value
     return values
+
+
+def _index_phase(stop: Stop) -> Phase:
+    """Return the `last_phase`. After a waiver, it says only whether the bank still holds money."""
+    facts = stop.facts
+    if not (facts.is_waived and stop.phase in (*ALERT_PHASES, Phase.LIFTED_BY_REVIEWERS)):
+        return stop.phase
+    has_left = facts.is_released or facts.is_seized_in_full or facts.transfer is Transfer.SETTLED
+    is_held = facts.blocked_minor or (facts.is_incoming and not has_left)
+    return Phase.HELD if is_held else Phase.NOTHING_HELD
 
 
 def _update_request(connection: Connection, stop: Stop) -> None:

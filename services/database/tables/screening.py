@@ -131,7 +131,7 @@ STOPPED: Final = Table(
 - `is_manual`: it was released for booking by hand, so its message is never delivered.
 - `last_phase`: what the fraud service last derived. It serves only to count and to find payments.
 - `revision`: grows with every change, so that a step which was planned earlier is dropped.
-- `released_ms`: when it was released. This is written once.
+- `released_ms`: when it was released. Only officers who find that it never left can reset this.
 - `return_message`: the ledger id of the latest pacs.004 that the gateway stored for an order.
 """
 Index("screening_stopped_phase", STOPPED.c.last_phase)

@@ -7,7 +7,7 @@ from tallystick.common.errors import OperationalError, require_present
 from tallystick.services.database.queries.name_lookup import lookup_account_bank
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.fraud.config import FraudConfig, query_books
-from tallystick.services.fraud.screening.administration import require_migrated_tables, resolve_bank
+from tallystick.services.fraud.screening.administration import resolve_bank
 from tallystick.services.runtime.books_config import load_config as load_books_config
 from tallystick.services.runtime.command_migration import apply_pending_migrations
 
@@ -21,7 +21,6 @@ def run_for_bank(
 
     async def migrate_and_run_operation(books: Books) -> T:
         bank_id = await find_named_or_own_bank(books, settings, bank)
-        await books.database.read(require_migrated_tables)
         books_file = require_present(settings.books, "the database is open without books.toml")
         await apply_pending_migrations(books, load_books_config(books_file))
         return await operation(books, bank_id, settings)

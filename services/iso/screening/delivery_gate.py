@@ -82,7 +82,7 @@ class ScreenedMessages:
     withheld: list[InboundMessage] = field(default_factory=list)
     """Those that are not clear, unless the store has nothing new to record about them."""
     returned: list[InboundMessage] = field(default_factory=list)
-    """The withheld ones whose payments officers have returned."""
+    """The withheld ones whose payments officers have returned or seized."""
     superseded: list[InboundMessage] = field(default_factory=list)
     """The withheld ones that came after officers had released their payments to credit by hand."""
     blocked: list[Credit] = field(default_factory=list)
@@ -153,7 +153,7 @@ class DeliveryGate:
                 credit, stop = disturbed[key]
                 if _has_lost_hit(stop):
                     screened.blocked.append(credit)
-            if stop and stop.facts.transfer is Transfer.SETTLED:
+            if stop and (stop.facts.transfer is Transfer.SETTLED or _is_seized(stop)):
                 screened.returned.append(message)
             elif stop and stop.facts.is_released and stop.facts.is_manual:
                 screened.superseded.append(message)
@@ -345,6 +345,11 @@ def _select_withheld() -> Select[Any]:
         .where((PASSED.c.state == int(State.WITHHELD)) | is_undecided | is_stopped_in_outbox)
         .where(PASSED.c.key.in_(KEY_LIST))
     )
+
+
+def _is_seized(stop: Stop) -> bool:
+    """Return whether a credit's message can end. One without hits first needs its case."""
+    return stop.facts.is_seized_in_full and bool(stop.hits)
 
 
 def _has_lost_hit(stop: Stop) -> bool:

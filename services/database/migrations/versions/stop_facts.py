@@ -32,7 +32,6 @@ _STOPPED = sa.table(
     *map(sa.column, _OLD_COLUMNS),
 )
 _MESSAGES = sa.table("iso_messages", *map(sa.column, ("number", "key", "state")))
-_ANSWERS = sa.table("iso_answers", *map(sa.column, ("message", "status")))
 _REQUESTS = sa.table("screening_requests", sa.column("key"), sa.column("commitment"))
 
 
@@ -67,13 +66,12 @@ def _select_released_credits() -> sa.ColumnElement[bool]:
 
 
 def _select_released_debits(is_touched: sa.ColumnElement[bool]) -> sa.ColumnElement[bool]:
-    """An outgoing payment has left if its hub got RJCT, or if nothing holds it any more."""
-    messages = sa.exists().where(_MESSAGES.c.key == _STOPPED.c.payment)
-    is_withheld = messages.where(_MESSAGES.c.state != _ENDED)
-    is_rejected = messages.where(
-        _ANSWERS.c.message == _MESSAGES.c.number, _ANSWERS.c.status == "RJCT"
-    )
-    return (_STOPPED.c.state == "ended") & (is_rejected | ~(is_touched | is_withheld))
+    """An outgoing payment has left if nothing holds it any more.
+
+    A stored RJCT proves no refund, because a gateway without `safe_refunds` also sent it for a hit.
+    """
+    is_open = _MESSAGES.c.key == _STOPPED.c.payment, _MESSAGES.c.state != _ENDED
+    return (_STOPPED.c.state == "ended") & ~(is_touched | sa.exists().where(*is_open))
 
 
 def _select_blocked_or_seized(connection: sa.Connection) -> sa.ColumnElement[bool]:
