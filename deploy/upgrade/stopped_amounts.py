@@ -93,9 +93,7 @@ def _iter_findings(snapshot: ReadSnapshot, bank: int) -> Iterator[tuple[str, Sto
         if not payment.is_incoming:
             is_rejected = ANSWERS.c.message == MESSAGES.c.number, ANSWERS.c.status == "RJCT"
             rejection = select(ANSWERS.c.id).where(MESSAGES.c.key == payment.payment, *is_rejected)
-            if connection.scalar(rejection.limit(1)) and (
-                block.blocked_minor or block.seized_minor
-            ):
+            if connection.execute(rejection).first() and block.blocked_minor + block.seized_minor:
                 yield _REJECTED, payment
             continue
         is_short = block.blocked_minor + block.seized_minor < payment.amount_minor

@@ -81,7 +81,8 @@ def test_incoming_payment_is_returned_without_a_reason(production):
         return [item["state"] for item in payments if hit.id in item["hits"]] == ["returned"]
 
     wait_until(is_returned, "the case does not show the return")
-    assert (payer.fetch_balance_minor(), read_blocked_minor(payee)) == (balance, blocked_minor)
+    wait_until_blocked(payee, blocked_minor)
+    assert payer.fetch_balance_minor() == balance
     assert payee.hub.find_messages("received", order.uetr) == []
     assert_no_reason(production, order)
 

@@ -188,7 +188,8 @@ class StopModel:
         if self.rules.can_order_return(facts):
             yield "officers order a return", state._replace(order=state.books.failed_returns)
         if self.rules.can_plan_seizure(facts) and not state.plan:
-            for amount in {1, facts.blocked_minor} if self.has_parts else {facts.blocked_minor}:
+            rest = min(facts.blocked_minor, AMOUNT - facts.seized_minor)  # as the case offers it
+            for amount in {1, rest} if self.has_parts else {rest}:
                 sent = state.sent | {Sent("seize", amount)}
                 yield f"officers plan to seize {amount}", state._replace(plan=amount, sent=sent)
         if ledger.blocked:

@@ -11,6 +11,7 @@ from tallystick.services.compliance.screening.requests import (
     add_requests,
     outgoing_request_key,
 )
+from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.iso.payment.amounts import resolve_ledger_amount
 from tallystick.services.iso.screening.block_coverage import CoverageCheck
@@ -88,3 +89,15 @@ def build_refund_gate(gateway, reported_height=None):
     coverage = CoverageCheck(books, payer, fetch_height)
     resolve_amount = partial(resolve_ledger_amount, exponents={"USD": 2})
     return RefundGate(screening, books, gateway.vault, ALDER, payer, coverage, resolve_amount)
+
+
+def store_message(connection, raw, state, status=None):
+    """Store the gateway's rows for a payment, with placeholders in the other columns."""
+    key = bytes(decode_canonical(raw).id)
+    rows = {MESSAGES: {"number": 77, "key": key, "state": int(state)}}
+    if status:
+        rows[ANSWERS] = {"message": 77, "status": status}
+    for table, values in rows.items():
+        required = (column for column in table.c if not column.nullable)
+        placeholders = {column.name: column.type.python_type() for column in required}
+        connection.execute(table.insert().values(placeholders | values))

@@ -8,19 +8,25 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
+from sqlalchemy import select
 
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.transactions.codec import decode_canonical
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.services.compliance.cases.blocked_amount_queries import list_blocked_amounts
 from tallystick.services.compliance.cases.customer_freezes import freeze_customer
 from tallystick.services.compliance.restores.reopening import reopen_decisions
 from tallystick.services.compliance.stops.erasure import SCREENING_RECORDS
 from tallystick.services.compliance.stops.orders import confirm_hit
+from tallystick.services.database.tables.interbank import PASSED
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.screening.incoming_payments import screen_credited_accounts
 from tallystick.services.fraud.screening.refusal_watch import update_refusal_count
 from tallystick.services.iso.intake.undelivered_returns import UndeliveredReturns
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.status.lookups import MarkerUse, Unused
+from tallystick.services.iso.store.message_store import State
 from tallystick.services.personal_data.identifiers import iban_identifier, name_identifier
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.books.dialects import DATABASES
@@ -38,6 +44,7 @@ from tests.unit.services.books.web.outgoing_hits import (
     fund,
     lift_block,
     pass_deadline,
+    store_message,
     submit_hit,
 )
 
@@ -69,6 +76,33 @@ def restore(gateway):
     gateway.run(gateway.database.write(reopen_decisions, gateway.vault, gateway.ledger.now_ms + 1))
     gateway.bank.import_name("ANOTHER, Person")
     gateway.pass_block_deadline()
+
+
+def lose_release(gateway):
+    """Restore a database in which a credit is unblocked but undelivered, and confirm its hit."""
+    incoming = hold_back(gateway, NAME)
+    gateway.fund_return()
+    gateway.bank.decide(NAME, "clear_hit")
+    for _ in range(3):  # the gateway is down, but a later backup could show a delivery
+        gateway.ledger.now_ms += 2_000
+        gateway.bank.enforce()
+        gateway.screen()
+    restore(gateway)
+    gateway.bank.decide(NAME, "confirm_hit")
+    assert settle(gateway, incoming.raw) == ("may_be_released", AMOUNT_MINOR)
+    return incoming
+
+
+def is_erasable(gateway, mark):
+    subject = DataSubject(tuple(gateway.vault.find_people(mark)), (mark,))
+    records = gateway.run(gateway.database.read(SCREENING_RECORDS.about, gateway.vault, subject))
+    return not any(record.is_open for record in records)
+
+
+def list_seizable_minor(gateway):
+    viewer = Viewer("screening", participant=ALDER)
+    amounts = gateway.run(gateway.harness.books.run_query(list_blocked_amounts, viewer))
+    return [amount.amount_minor for amount in amounts if amount.step == "seize"]
 
 
 def read_status(gateway, raw):
@@ -218,6 +252,22 @@ def test_rest_of_a_partly_seized_credit_is_released_for_booking_by_hand(gateway)
     assert "Book that rest by hand" in gateway.read_payment(NAME)["status"]
 
 
+def test_case_offers_to_seize_only_the_rest_after_a_late_block(gateway):
+    incoming, scenario = hold_and_confirm(gateway), gateway.scenario
+    seize(gateway, gateway.account, incoming.raw, amount_minor=5_00)
+    fields = {
+        "reference": scenario.digest(incoming.raw),
+        "asset": "USD",
+        "amount_minor": AMOUNT_MINOR,
+    }
+    flag = int(RestrictionFlag.BLOCK_AMOUNT)
+    late = scenario.make_restriction(scenario.attester, gateway.account, flag, **fields)
+    scenario.seal("late", late)
+    gateway.harness.index_new_blocks()
+    assert gateway.read_blocked_minor(incoming.raw) == AMOUNT_MINOR
+    assert list_seizable_minor(gateway) == [7_50]
+
+
 def test_reviewers_release_the_rest_of_a_partly_seized_debit_without_a_refund(gateway):
     fund(gateway, AMOUNT_MINOR)
     raw = submit_hit(gateway, NAME, AMOUNT_MINOR)
@@ -253,38 +303,80 @@ def test_reversal_blocks_a_debit_again_unless_the_hub_has_refunded_it(gateway, i
     outcome = read_status(gateway, raw), gateway.read_blocked_minor(raw), "Seize the money" in page
     assert outcome == (("RJCT", 0, False) if is_refunded else ("BLCK", AMOUNT_MINOR, True))
     assert ("may have been refunded" in page) == is_refunded
+    assert list_seizable_minor(gateway) == ([] if is_refunded else [AMOUNT_MINOR])
+
+
+def test_reversal_blocks_a_released_debit_again_until_its_rejection_is_stored(gateway):
+    fund(gateway, AMOUNT_MINOR)
+    raw = submit_hit(gateway, NAME, AMOUNT_MINOR)
+    gateway.run(gateway.database.write(store_message, raw, State.SIGNED))
+    pass_deadline(gateway)
+    gateway.bank.decide(NAME, "clear_hit")
+    lift_block(gateway, gateway.scenario.digest(raw))
+    assert read_status(gateway, raw) == "RJCT"
+    hit_id, now_ms = gateway.bank.find_hit(NAME)[1]["id"], gateway.ledger.now_ms + 1
+    gateway.run(gateway.database.write(confirm_hit, ALDER, hit_id, now_ms))
+    assert settle(gateway, raw) == ("may_be_released", AMOUNT_MINOR)
+    assert read_status(gateway, raw) == "BLCK"
 
 
 def test_amount_that_was_unblocked_before_a_restore_is_returned_only_after_a_waiver(gateway):
-    incoming = hold_back(gateway, NAME)
-    gateway.fund_return()
-    gateway.bank.decide(NAME, "clear_hit")
-    for _ in range(3):  # the gateway is down, but a later backup could show a delivery
-        gateway.ledger.now_ms += 2_000
-        gateway.bank.enforce()
-        gateway.screen()
-    restore(gateway)
-    gateway.bank.decide(NAME, "confirm_hit")
-    assert settle(gateway, incoming.raw) == ("may_be_released", AMOUNT_MINOR)
+    incoming = lose_release(gateway)
     assert "Ask your payment hub" in gateway.decide_payment(NAME, "return_payment").text
     gateway.decide_payment(NAME, "waive_step")
     assert gateway.decide_payment(NAME, "return_payment").status == 303
     assert settle(gateway, incoming.raw) == ("returning", AMOUNT_MINOR)
 
 
-def test_blocked_debit_prevents_erasure_until_it_is_seized(gateway):
-    def is_erasure_blocked():
-        gateway.work()
-        subject = DataSubject(tuple(gateway.vault.find_people(mark)), (mark,))
-        records = gateway.run(
-            gateway.database.read(SCREENING_RECORDS.about, gateway.vault, subject)
-        )
-        return any(record.is_open for record in records)
+def test_credit_that_reviewers_record_as_booked_is_neither_returned_nor_delivered(gateway):
+    incoming = lose_release(gateway)
+    gateway.ledger.now_ms += 60_000
+    lift_block(gateway, gateway.scenario.digest(incoming.raw))
+    assert settle(gateway, incoming.raw) == ("released", 0)
+    gateway.decide_payment(NAME, "waive_step")
+    gateway.decide_payment(NAME, "return_payment")
+    gateway.work()
+    assert (gateway.read_return(incoming), gateway.is_delivered(incoming)) == (None, False)
+    assert gateway.close_case(NAME).status == 303
 
-    mark = name_identifier(NAME)
+
+def test_message_of_a_seized_credit_ends_even_if_its_hit_is_cleared(gateway):
+    incoming = hold_and_confirm(gateway)
+    seize(gateway, gateway.account, incoming.raw)
+    gateway.bank.decide(NAME, "clear_hit")
+    gateway.work(5)
+    query = select(PASSED.c.until_ms)
+    row = gateway.run(gateway.database.read(lambda connection: connection.execute(query).one()))
+    assert (row.until_ms, gateway.is_delivered(incoming)) == (None, False)
+
+
+def test_blocked_debit_prevents_erasure_until_it_is_seized(gateway):
     fund(gateway, AMOUNT_MINOR)
     raw = submit_hit(gateway, NAME, AMOUNT_MINOR)
     gateway.bank.decide(NAME, "confirm_hit")
-    assert is_erasure_blocked()
+    gateway.work()
+    assert not is_erasable(gateway, name_identifier(NAME))
     seize(gateway, gateway.account, raw)
-    assert not is_erasure_blocked()
+    gateway.work()
+    assert is_erasable(gateway, name_identifier(NAME))
+
+
+def test_debit_without_funds_can_be_erased_after_a_waiver(gateway):
+    submit_hit(gateway, NAME, AMOUNT_MINOR)
+    gateway.bank.decide(NAME, "confirm_hit")
+    gateway.work()
+    pass_deadline(gateway)
+    gateway.work()
+    gateway.decide_payment(NAME, "waive_step")
+    gateway.work()
+    assert gateway.close_case(NAME).status == 303
+    assert is_erasable(gateway, name_identifier(NAME))
+
+
+def test_creditor_cannot_be_erased_between_a_clearance_and_the_release(gateway):
+    incoming = hold_back(gateway, NAME)
+    gateway.bank.decide(NAME, "clear_hit")
+    gateway.bank.enforce()
+    gateway.screen()
+    assert gateway.read_blocked_minor(incoming.raw) == AMOUNT_MINOR
+    assert not is_erasable(gateway, iban_identifier(CREDITOR_IBAN))

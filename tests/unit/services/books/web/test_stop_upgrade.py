@@ -8,14 +8,22 @@ from alembic.operations import Operations
 from tallystick.deploy.upgrade.stopped_amounts import describe_stopped_amounts
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.compliance.stops import store
+from tallystick.services.compliance.stops.orders import confirm_hit
 from tallystick.services.database.migrations.versions import stop_facts
 from tallystick.services.database.tables.screening import STOPPED
+from tallystick.services.iso.store.message_store import State
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
 from tests.books.released_schemas import revert_stopped_columns
 from tests.unit.services.books.web.held_credits import hold_back
-from tests.unit.services.books.web.outgoing_hits import fund, lift_block, pass_deadline, submit_hit
+from tests.unit.services.books.web.outgoing_hits import (
+    fund,
+    lift_block,
+    pass_deadline,
+    store_message,
+    submit_hit,
+)
 
 
 @pytest.fixture(params=DATABASES)
@@ -92,3 +100,30 @@ def test_migration_converts_each_state_and_blocks_what_was_wrongly_unblocked(gat
     gateway.work()
     assert gateway.read_payment("Zandor Quellish")["phase"] == "returned"
     assert gateway.run(describe_stopped_amounts(gateway.harness.books, ALDER)) == []
+
+
+@pytest.mark.parametrize("is_attesters_block", [False, True])
+def test_old_rejection_does_not_lift_the_block_of_a_confirmed_hit(gateway, is_attesters_block):
+    name = "Halvard Isenkrau"
+    fund(gateway, AMOUNT_MINOR)
+    raw = submit_hit(gateway, name, AMOUNT_MINOR)
+    digest = gateway.scenario.digest(raw)
+    pass_deadline(gateway)
+    if is_attesters_block:
+        lift_block(gateway, digest)
+    hit_id, now_ms = gateway.bank.find_hit(name)[1]["id"], gateway.ledger.now_ms + 1
+    gateway.run(gateway.database.write(confirm_hit, ALDER, hit_id, now_ms))
+    gateway.work()
+    gateway.run(gateway.database.write(store_old_states, {digest: "ended"}))
+    gateway.run(gateway.database.write(store_message, raw, State.ENDED, "RJCT"))
+
+    (paragraph,) = gateway.run(describe_stopped_amounts(gateway.harness.books, ALDER))
+    assert digest.hex() in paragraph
+    assert "RJCT" in paragraph
+
+    gateway.run(gateway.database.write(migrate))
+    gateway.restart()
+    gateway.pass_block_deadline()
+    gateway.work()
+    assert gateway.read_payment(name)["phase"] == "may_be_released"
+    assert gateway.read_blocked_minor(raw) == AMOUNT_MINOR
