@@ -3,7 +3,7 @@
 from tallystick.network.iso20022.values import BankTransfer, Content
 
 
-def is_withdrawal(content: Content, withdrawal_bic: str) -> bool:
+def is_withdrawal(content: Content | None, withdrawal_bic: str) -> bool:
     """Return whether a message is a pacs.009 to this BIC that covers no customer's payment."""
     return (
         isinstance(content, BankTransfer)
