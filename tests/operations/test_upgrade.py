@@ -79,8 +79,11 @@ def old_python(case, tmp_path, monkeypatch):
     def fork_exec(command, *args):
         return (server.fork_exec if command[0] == python else fork_new)(command, *args)
 
+    monkeypatch.setattr(ProductionBank, "render_settings", render_old_settings)
+    if case != PREVIOUS_VERSION:  # the fork server imports modules that older releases lack
+        yield python
+        return
     with closing(ForkServer(python)) as server:
-        monkeypatch.setattr(ProductionBank, "render_settings", render_old_settings)
         monkeypatch.setattr(subprocess, "_fork_exec", fork_exec)
         yield python
 
@@ -88,9 +91,9 @@ def old_python(case, tmp_path, monkeypatch):
 class Upgrade:
     """The operators' steps."""
 
-    def __init__(self, traffic: HubTraffic, old_python: str) -> None:
+    def __init__(self, traffic: HubTraffic) -> None:
         self.traffic, self.network, self.rng = traffic, traffic.network, random.Random(1)
-        self.old_python, self.redundant_bank = old_python, self.network.redundant_bank
+        self.redundant_bank = self.network.redundant_bank
         self.validators = list(self.network.consortium.node_owners.values())
         self.sanctions = Sanctions(traffic, self.rng)
         self.pending = PendingPayments(traffic, self.rng)
@@ -197,18 +200,10 @@ class Upgrade:
         governor.start(BOOKS)
         governor.wait_ready(BOOKS)
 
-    def check_old_release_is_refused(self) -> None:
-        for bank in self.network.banks:
-            with pytest.raises(ScriptError, match=r"(newer|later)\s+release"):
-                run_release_command(
-                    self.old_python, "books", "migrate", f"--config={bank.books_config}"
-                )
-
     def finish(self) -> None:
         """End the old open payments, use the new release's controls, and audit every payment."""
         traffic, sanctions = self.traffic, self.sanctions
         self.pay("all services")
-        self.check_old_release_is_refused()
         customer = self.redundant_bank.hub.new_customer("Frieda Kaltbrunn")
         poll_wallets(lambda: sanctions.freeze(customer), "the freeze is not in force")
         sanctions.frozen.append(customer)
@@ -228,7 +223,7 @@ class Upgrade:
 
 def upgrade_one_at_a_time(folder: Path, old_python: str) -> None:
     with run_hubs(folder, 1, IS_CONFIDENTIAL, 86_400, old_python, has_third_bank=True) as traffic:
-        upgrade = Upgrade(traffic, old_python)
+        upgrade = Upgrade(traffic)
         upgrade.prepare()
         for party in upgrade.validators:
             upgrade.restart_nodes([party])
@@ -249,11 +244,14 @@ def upgrade_one_at_a_time(folder: Path, old_python: str) -> None:
         traffic.network.central_bank.signal(BOOKS, signal.SIGTERM)
         upgrade.start_governors_books()
         upgrade.finish()
+        for bank in traffic.network.banks:
+            with pytest.raises(ScriptError, match=r"(newer|later)\s+release"):
+                run_release_command(old_python, "books", "migrate", f"--config={bank.books_config}")
 
 
 def upgrade_all_at_once(folder: Path, old_python: str, release: Release) -> None:
     with run_hubs(folder, 1, IS_CONFIDENTIAL, 86_400, old_python) as traffic:
-        upgrade, banks = Upgrade(traffic, old_python), traffic.network.banks
+        upgrade, banks = Upgrade(traffic), traffic.network.banks
         upgrade.prepare()
         for bank in banks:
             bank.back_up()
