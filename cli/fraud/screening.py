@@ -20,14 +20,9 @@ from tallystick.deploy.bank.layout import BankFolder
 from tallystick.deploy.bank.settings import REMOVAL_ALLOWANCE_MAX
 from tallystick.deploy.compliance.fraud_folder import DEFAULT_CONFIG
 from tallystick.deploy.systemd.service_users import find_bank
-from tallystick.services.compliance.cases.blocked_amount_queries import (
-    BlockedAmount,
-    list_blocked_amounts,
-)
 from tallystick.services.compliance.screening.lists import ListVersion
 from tallystick.services.compliance.screening.signed_log import NOT_STARTED
 from tallystick.services.database.read_snapshot import Books
-from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.config import FraudConfig, load_config
 from tallystick.services.fraud.screening.operator_changes import (
     deactivate_list,
@@ -347,11 +342,7 @@ def reopen(bank: Bank = None, config: Config = DEFAULT_CONFIG, as_json: Json = F
 @screening_app.command("payments")
 def payments(bank: Bank = None, config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """List the funds blocked by sanctions hits, with the commands to release or seize them."""
-
-    async def read_blocked_amounts(
-        books: Books, bank_id: int, _: FraudConfig
-    ) -> list[BlockedAmount]:
-        return await books.run_query(list_blocked_amounts, Viewer("screening", participant=bank_id))
+    from tallystick.services.fraud.screening.bank_session import read_blocked_amounts
 
     amounts = _run_for_bank(config, bank, read_blocked_amounts)
     documents = list(map(blocked_amount_to_json, amounts))

@@ -1,13 +1,21 @@
 """Opens the books database for a command about one bank's screening."""
 
 from collections.abc import Awaitable, Callable
+from contextlib import closing
+from dataclasses import replace
 from typing import TypeVar
 
 from tallystick.common.errors import OperationalError, require_present
+from tallystick.services.compliance.cases.blocked_amount_queries import (
+    BlockedAmount,
+    list_blocked_amounts,
+)
 from tallystick.services.database.queries.name_lookup import lookup_account_bank
 from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.config import FraudConfig, query_books
 from tallystick.services.fraud.screening.administration import resolve_bank
+from tallystick.services.personal_data.vault import open_vault
 from tallystick.services.runtime.books_config import load_config as load_books_config
 from tallystick.services.runtime.command_migration import apply_pending_migrations
 
@@ -39,3 +47,15 @@ async def find_named_or_own_bank(books: Books, settings: FraudConfig, name: str)
             "is running, or name your bank with --bank"
         )
     return bank
+
+
+async def read_blocked_amounts(
+    books: Books, bank: int, settings: FraudConfig
+) -> list[BlockedAmount]:
+    """Return a bank's blocked amounts. Their next steps need the vault to verify clearances."""
+    books_file = require_present(settings.books, "the database is open without books.toml")
+    viewer = Viewer("screening", participant=bank)
+    with closing(open_vault(load_books_config(books_file), books_file)) as vault:
+        return await books.run_query(
+            lambda snapshot: list_blocked_amounts(replace(snapshot, vault=vault), viewer)
+        )
