@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 from sqlalchemy import insert, update
 
+from tallystick.common.clock import unix_ms
 from tallystick.services.compliance.cases.customer_freezes import read_freezes
 from tallystick.services.compliance.restores.reopening import reopen_decisions
 from tallystick.services.compliance.restores.screening_state import (
@@ -125,6 +126,7 @@ def test_confirming_freezes_the_customer_until_the_hit_is_cleared(tmp_path):
         restore()
         start_witness(gateway)
         assert is_frozen(gateway)
+        gateway.ledger.now_ms = unix_ms()  # the restore is recorded at the real time
         bank.entries.clear()  # a freeze outlasts the listing
         bank.import_name("ANOTHER, Person")
         as_creditor = (
