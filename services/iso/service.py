@@ -207,6 +207,7 @@ async def _assemble_gateway(
     level = await start_level_wait(books, wallet)
     options = config.answer_s, inquiries.build_status_report, bool(config.hub_token)
     api_parts = GatewayApiDependencies(*components, level, *options, instant_intake)
+    refusals = inquiries.ledger.refusals
     return RunningGateway(
         worker,
         inbox,
@@ -221,19 +222,12 @@ async def _assemble_gateway(
         await _start_message_search(config, reporter, vault, interbank),
         MessageIndexer(database, vault),
         level,
-        OrderedReturns(
-            reporter,
-            vault,
-            intake.validator,
-            inquiries.ledger.refusals.cancel,
-            worker.wake,
-            unix_ms,
-        ),
+        OrderedReturns(reporter, vault, intake.validator, refusals.cancel, worker.wake, unix_ms),
         outbox,
         Lease(database, "iso") if _is_shared(database) else None,
         PeerBacklog(books, vault, routing, metrics),
         witness,
-        FreezeWatch(inquiries.ledger.restrictions, inquiries.ledger.refusals, unix_ms),
+        FreezeWatch(inquiries.ledger.restrictions, refusals, unix_ms),
         statuses,
         instant_inbox,
         inquiries.pages,
