@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final
 
-from sqlalchemy import ColumnElement, and_, func, or_, select
+from sqlalchemy import ColumnElement, and_, func, literal_column, or_, select
 
 from tallystick.network.wire.transactions import Restrict, Seize
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
@@ -174,7 +174,9 @@ def sum_active_restrictions(
 ) -> tuple[int, dict[Asset, int]]:
     """Return the number of matching restrictions in force, and the amounts that they block."""
     table = snapshot.tables.controls.restrictions
-    statement = select(table.c.asset, func.count(), func.sum(table.c.amount_minor))
+    # A reviewer can block any amount, and SQLite fails on a sum beyond 64 bits.
+    halves = table.c.amount_minor.op(">>")(literal_column("32")), table.c.amount_minor % 2**32
+    statement = select(table.c.asset, func.count(), *map(func.sum, halves))
     statement = statement.where(
         in_force_condition(snapshot, table), table.c.flags != 0, *conditions
     )
@@ -182,9 +184,10 @@ def sum_active_restrictions(
     rows = snapshot.connection.execute(
         statement.group_by(table.c.asset).order_by(table.c.asset)
     ).all()
-    assets = load_assets_by_code(snapshot, (code for code, _, _ in rows))
-    amounts = {assets[code]: int(total) for code, _, total in rows if total and code in assets}
-    return sum(count for _, count, _ in rows), amounts
+    totals = {code: (int(high) << 32) + int(low) for code, _, high, low in rows}
+    assets = load_assets_by_code(snapshot, totals)
+    amounts = {assets[code]: total for code, total in totals.items() if total and code in assets}
+    return sum(count for _, count, _, _ in rows), amounts
 
 
 def match_restrictions(

@@ -19,6 +19,8 @@ DIALECT_TESTS = tuple(
         "books/sync/test_fail_over.py",
         "books/sync/test_range_merger.py::test_merged_ranges",
         "books/web/test_approvals.py",
+        "books/web/test_officer_pages.py::test_restrictions",
+        "books/web/test_officer_pages.py::test_access_log",
         "compliance/cases/test_cases.py",
         "compliance/limits/test_incoming_findings.py",
         "database/generations/",

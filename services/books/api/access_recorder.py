@@ -1,6 +1,7 @@
 """Writes the access log entries for requests to the API and the web pages."""
 
 import asyncio
+import re
 from typing import Final
 
 import structlog
@@ -8,6 +9,7 @@ from aiohttp import web
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.server.http.middleware import get_path_pattern
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.store.access_log import (
     Access,
@@ -67,9 +69,19 @@ class AccessRecorder:
             self._recent_views.clear()
         self._recent_views[key] = now_ms
 
-    async def record_refusal(self, viewer: Viewer, subject: str, now_ms: int) -> None:
-        """Record a refused attempt of a bank's or the supervisor's user, as `try_record` does."""
+    async def record_refusal(
+        self, viewer: Viewer, request: web.Request, now_ms: int, action: str = ""
+    ) -> None:
+        """Record a refused attempt of a bank's or the supervisor's user, as `try_record` does.
+
+        Nothing has checked the path's values, so only ids are kept: an entry cannot be erased.
+        """
         if viewer.everything or viewer.bank is not None:
+            path = get_path_pattern(request)
+            for name, value in request.match_info.items():
+                if re.fullmatch(r"[0-9a-f-]+", value):
+                    path = path.replace(f"{{{name}}}", value)
+            subject = f"{path} {action}".strip()
             await self.try_record(viewer, AccessAction.REFUSED, subject, now_ms)
 
     async def try_record(

@@ -80,7 +80,7 @@ class BooksRouteTable(RouteTable):
             except Refused as refusal:
                 if route.scopes == OFFICERS and refusal.reason in ACCESS_REFUSALS:
                     viewer, now_ms = get_viewer(request), request.app[BOOKS].now_ms()
-                    await request.app[RECORDER].record_refusal(viewer, request.path, now_ms)
+                    await request.app[RECORDER].record_refusal(viewer, request, now_ms)
                 raise
 
         refusals = (*route.refusals, RejectReason.WRONG_SHARD) if checks_shard else route.refusals

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 import structlog
 
 from tallystick.common.errors import OperationalError
+from tallystick.network.wire.errors import Refused
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.services.compliance.cases.actions import record_submission, require_text
 from tallystick.services.compliance.cases.store import EventKind, NewEvent
@@ -33,14 +34,14 @@ async def save_reason(
 ) -> str:
     """Record a form's reason, if it has one, as `record_submission` does.
 
-    Return a warning if the database is unavailable, which must not delay a freeze or a denial.
+    Return a warning if that fails, which must not prevent a freeze or a denial.
     """
     if reason := read_reason(page_request, form, is_required=False):
         event = NewEvent(kind, page_request.now_ms, value=value.hex(), text=reason)
         officer = page_request.require_officer()
         try:
             await record_submission(page_request.books, officer, cases, customer, event)
-        except OperationalError as error:
+        except (OperationalError, Refused) as error:
             log.warning("could not save the reason for a decision", error=str(error))
             return "Your reason may not have been saved. Add it to the case as a note."
     return ""

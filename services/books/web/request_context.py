@@ -154,8 +154,7 @@ class PageRequest:
 
     async def record_refusal(self, action: str = "") -> None:
         """Record that this request, or the decision `action` in it, was refused."""
-        subject = f"{self.request.path} {action}".strip()
-        await self.pages.recorder.record_refusal(self.viewer, subject, self.now_ms)
+        await self.pages.recorder.record_refusal(self.viewer, self.request, self.now_ms, action)
 
     @property
     def terms(self) -> Terms:

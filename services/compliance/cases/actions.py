@@ -21,13 +21,20 @@ from tallystick.services.compliance.cases.customer_queries import (
     require_customer,
 )
 from tallystick.services.compliance.cases.filing import DEADLINE_MS, find_open_case
-from tallystick.services.compliance.cases.queries import UNASSIGNED, load_case_file, require_case
+from tallystick.services.compliance.cases.queries import (
+    UNASSIGNED,
+    load_case_file,
+    require_case,
+    select_events,
+)
 from tallystick.services.compliance.cases.store import (
     CaseKey,
     EventKind,
     NewEvent,
     append_event,
     create_case,
+    decrypt_event_texts,
+    strip_salt,
 )
 from tallystick.services.compliance.cases.views import CaseOutcome
 from tallystick.services.database.queries.customers import list_customer_accounts
@@ -118,7 +125,7 @@ async def record_submission(
     """Record why an officer submits a signed transaction, before it is sent.
 
     The event goes into `cases`, or else into the customer's open case or a new one. Sending the
-    same decision again adds nothing.
+    same decision and reason again adds nothing.
     """
     event = replace(event, text=require_text(event.text, "a reason for the decision"))
     if not cases:
@@ -137,9 +144,14 @@ async def record_submission(
 
 def _append_once(connection: Connection, vault: Vault, key: CaseKey, event: NewEvent) -> None:
     require_case(connection, key)
-    query = select(CASE_EVENTS.c.number).where(key.events())
-    query = query.filter_by(kind=event.kind.value, value=event.value, author=event.author)
-    if connection.scalar(query.limit(1)) is None:
+    events = CASE_EVENTS.c
+    is_same = (
+        events.kind == event.kind.value,
+        events.value == event.value,
+        events.author == event.author,
+    )
+    rows = connection.execute(select_events().where(key.events(), *is_same)).all()
+    if event.text not in map(strip_salt, decrypt_event_texts(vault, rows)):
         append_event(connection, vault, key, event)
 
 

@@ -94,7 +94,7 @@ def export_case(snapshot: ReadSnapshot, officer: Officer, number: int, now_ms: i
     document |= {"bank": bank, "payments": to_builtins(list(map(serialize_payment, proven)))}
     files[CASE_FILE] = _encode_json(document | {"omitted_receipts": omitted})
     summary_lines = _iter_summary_lines(case, bank, len(proven), len(omitted))
-    files["summary.txt"] = "\n".join(summary_lines).encode() + b"\n"
+    files["summary.txt"] = "\n".join(map(_quote_line_breaks, summary_lines)).encode() + b"\n"
     files[MANIFEST_FILE] = _encode_json(
         {
             "format": FORMAT,
@@ -119,6 +119,12 @@ def _load_payments(
         payments |= load_payments_at(snapshot, officer.viewer, set(batch))
     cited = (payment for alert in case.alerts for payment in (alert.payment, alert.ended))
     return payments | {payment.place.position: payment for payment in cited if payment}
+
+
+def _quote_line_breaks(line: str) -> str:
+    """Mark the further lines of a user's text, so that they cannot pass for the summary's own."""
+    text = line.removeprefix("\n")
+    return line.removesuffix(text) + "\n    | ".join(text.splitlines())
 
 
 def _iter_summary_lines(

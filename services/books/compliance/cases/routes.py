@@ -291,8 +291,9 @@ async def create_case_event(request: web.Request) -> documents.CaseVersion:
         version = await change_case(deps.books, officer, number, case_change, deps.now_ms())
     except Refused as refusal:
         if case_change.action in DECISION_ACTIONS and refusal.reason is RejectReason.BAD_FIELD:
-            subject = f"/v1/cases/{number} {case_change.action}"
-            await request.app[RECORDER].record_refusal(officer.viewer, subject, deps.now_ms())
+            await request.app[RECORDER].record_refusal(
+                officer.viewer, request, deps.now_ms(), case_change.action
+            )
         raise
     return documents.CaseVersion(version=version)
 

@@ -13,9 +13,11 @@ from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.books.compliance.cases import export
 from tallystick.services.books.compliance.cases.export_verification import verify_export
 from tallystick.services.compliance.alerts import AlertSide, AlertSource, NewAlert, raise_alerts
+from tallystick.services.compliance.cases import actions
 from tallystick.services.compliance.cases.filing import file_alerts
 from tallystick.services.database.cursor import parse_position
 from tests.books.account_holders import Staff, holder, new_ibans
+from tests.books.dialects import DATABASES
 from tests.books.hit_bank import open_hit_bank
 from tests.books.hub_customers import BAKER, ERIKA, MAX, make_order, serve_hub_bank
 from tests.books.ledgers import ALDER
@@ -24,16 +26,23 @@ from tests.books.receiving_bank import open_receiving_bank
 from tests.unit.services.books.web.fake_bank import controls_path
 
 
+@pytest.fixture(scope="module", params=DATABASES)
+def new_url(request):
+    if request.param == "sqlite":
+        return lambda: ""
+    return request.getfixturevalue("server").create_database
+
+
 @pytest.fixture(scope="module")
-def bank(tmp_path_factory):
-    with open_hit_bank(tmp_path_factory.mktemp("records")) as bank:
+def bank(tmp_path_factory, new_url):
+    with open_hit_bank(tmp_path_factory.mktemp("records"), new_url()) as bank:
         bank.name(bank.reviewer, "Carla Diaz")
         yield bank
 
 
 @pytest.fixture(scope="module")
-def hub(tmp_path_factory):
-    with serve_hub_bank(tmp_path_factory.mktemp("hub")) as hub:
+def hub(tmp_path_factory, new_url):
+    with serve_hub_bank(tmp_path_factory.mktemp("hub"), new_url()) as hub:
         yield hub
 
 
@@ -101,11 +110,12 @@ def test_freeze_case_has_both_accounts_and_names_who_ordered_it(hub):
         staff.pay("Ida Brandt", iban)
     (customer,) = staff.search("Ida Brandt")
     hub.harness.clock.ms = hub.ledger.now_ms
-    assert officer.send(customer, text="Court order 12.").status == 303
+    assert officer.send(customer, text="Court order 12.\nStatus: Closed").status == 303
     (case,) = set(officer.open(customer).links("/cases/"))
     summary = compare_export_with_page(officer, case, 2)
     assert "Freeze ordered by anna.keller | Court order 12." in summary
     assert "Sanctions hit" not in summary
+    assert b"\nStatus: Closed" not in download(officer, case)["summary.txt"]
 
 
 def test_case_without_an_alert_has_its_flow(hub):
@@ -144,11 +154,14 @@ def test_held_payments_case_names_the_decider(bank, verdict, has_alert, heading,
         refused = officer.send(path, **form, text="  ")
         assert (refused.status, 'id="reason-error"' in refused.html) == (400, True)
     page = officer.send(path, **form, text="Called the customer.")
+    corrected = officer.send(path, **form, text="Called them twice.")
     for _ in range(2):  # as when a page resends the transaction
         bank.sign(officer, page, bank.reviewer)
+    bank.sign(officer, corrected, bank.reviewer)
     (case,) = officer.open(f"/cases?account={payer.account.hex()}").links("/cases/")
     summary = compare_export_with_page(officer, case, flow_payments)
     assert summary.count("submitted by anna.keller | Called the customer.") == 1
+    assert "submitted by anna.keller | Called them twice." in summary
     assert re.search(rf"{heading}: 7.00 USD at ledger position \S+ signed by Carla Diaz", summary)
 
 
@@ -167,6 +180,17 @@ def test_signed_freeze_opens_a_case_that_names_its_signer(bank):
     assert (closing.status, "The customer is frozen" in closing.text) == (400, True)
 
 
+def test_freeze_is_sent_although_its_reason_is_refused(bank, monkeypatch):
+    payer, officer = bank.customer(), bank.sign_in()
+    bank.harness.index_new_blocks()
+    form = {"action": "freeze", "signer": bank.reviewer.account.hex(), "text": "Police request."}
+    page = officer.send(controls_path(payer), **form)
+    monkeypatch.setattr(actions, "is_erasure_recorded", lambda *_: True)
+    text = bank.sign(officer, page, bank.reviewer).text
+    assert "Change applied" in text
+    assert "Your reason may not have been saved" in text
+
+
 def test_seizure_names_both_signers_and_its_reason(bank):
     officer = bank.sign_in()
     case, alert, digest = bank.hit(bank.customer(), "Oskel Varnik", 120_00)
@@ -183,8 +207,8 @@ def test_seizure_names_both_signers_and_its_reason(bank):
     assert re.search(r"Amount seized: 120.00 USD .* by Carla Diaz and Root account", summary)
 
 
-def test_held_credits_case_has_its_receipt_and_both_clearances(tmp_path):
-    with open_receiving_bank(tmp_path) as gateway:
+def test_held_credits_case_has_its_receipt_and_both_clearances(tmp_path, new_url):
+    with open_receiving_bank(tmp_path, new_url()) as gateway:
         gateway.bank.import_name("Ravenko Stellmire")
         gateway.receive("Ravenko Stellmire")
         gateway.bank.decide("Ravenko Stellmire", "clear_hit")

@@ -5,9 +5,11 @@ from urllib.parse import quote
 import pytest
 from lxml import html
 
+from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.compliance.cases.actions import CaseAction, CaseChange, change_case
 from tallystick.services.database.visibility import Officer, Viewer
 from tests.books.account_holders import Staff, holder, new_ibans
+from tests.books.dialects import DATABASES
 from tests.books.hit_bank import open_hit_bank
 from tests.books.hub_customers import serve_hub_bank
 from tests.books.ledgers import ALDER
@@ -15,15 +17,22 @@ from tests.books.receiving_bank import open_receiving_bank
 from tests.books.reviewers import submit_signed
 
 
+@pytest.fixture(scope="module", params=DATABASES)
+def new_url(request):
+    if request.param == "sqlite":
+        return lambda: ""
+    return request.getfixturevalue("server").create_database
+
+
 @pytest.fixture(scope="module")
-def bank(tmp_path_factory):
-    with open_hit_bank(tmp_path_factory.mktemp("officers")) as bank:
+def bank(tmp_path_factory, new_url):
+    with open_hit_bank(tmp_path_factory.mktemp("officers"), new_url()) as bank:
         yield bank
 
 
 @pytest.fixture(scope="module")
-def staff(tmp_path_factory):
-    with serve_hub_bank(tmp_path_factory.mktemp("hub")) as hub:
+def staff(tmp_path_factory, new_url):
+    with serve_hub_bank(tmp_path_factory.mktemp("hub"), new_url()) as hub:
         yield Staff(hub)
 
 
@@ -123,8 +132,8 @@ def test_case_with_blocked_money_cannot_close_as_not_suspicious(bank, action):
     assert (response.status, "choose another outcome" in response.text) == (400, True)
 
 
-def test_only_the_second_officer_is_asked_to_cosign_a_return(tmp_path):
-    with open_receiving_bank(tmp_path) as gateway:
+def test_only_the_second_officer_is_asked_to_cosign_a_return(tmp_path, new_url):
+    with open_receiving_bank(tmp_path, new_url()) as gateway:
         bank, name = gateway.bank, "Ravenko Stellmire"
         bank.import_name(name)
         gateway.receive(name)
@@ -153,6 +162,22 @@ def test_restrictions_have_names_links_totals_and_filters(bank):
     assert "no case 999" in read_field_error(anna.open("/compliance/restrictions?case=999"), "case")
     page = bank.sign_in("tara", scopes="").open("/compliance/restrictions?case=999")
     assert (page.status, page.links("/cases/"), "Hestor" in page.text) == (200, [], False)
+
+
+def test_restrictions_total_can_exceed_64_bits(bank):
+    payer, block = bank.customer(), RestrictionFlag.BLOCK_AMOUNT
+    for number in range(1, 4):
+        fields = {"reference": bytes([number]) * 32, "asset": "USD", "amount_minor": 4 * 10**18}
+        bank.fake_ledger.seal(bank.scenario.make_restriction(bank.reviewer, payer, block, **fields))
+    bank.harness.index_new_blocks()
+    page = bank.sign_in().open(f"/compliance/restrictions?customer={payer.account.hex()}")
+    assert "3 in force , blocking 120,000,000,000,000,000.00 USD" in page.text
+
+
+def test_access_log_keeps_no_name_from_a_refused_path(bank):
+    assert bank.sign_in("tara", scopes="").open("/customers/Wilma%20Roth").status == 403
+    text = bank.sign_in().open("/access-log?action=refused").text
+    assert ("/customers/{customer}" in text, "Wilma" in text) == (True, False)
 
 
 def test_access_log_has_names_links_filters_and_refusals(bank):
