@@ -12,8 +12,7 @@ from tallystick.services.sql.connections import open_database
 from tests.books.keys import create_vault
 from tests.books.ledgers import FakeLedger
 from tests.books.postgres import server
-from tests.books.released_schemas import create_schema
-from tests.unit.services.database.test_online_migration import RELEASED_HEADS, add_answered_message
+from tests.books.released_schemas import HEADS_OF_0_5, add_answered_message, create_schema
 
 __all__ = ["server"]
 
@@ -22,7 +21,7 @@ async def test_large_tables_of_0_5_0_get_wide_message_numbers(server, tmp_path, 
     monkeypatch.setattr(online_migration, "LARGE_TABLE_BYTES", 0)
     database = open_database(server.create_database())
     try:
-        await database.write(create_schema, RELEASED_HEADS)
+        await database.write(create_schema, HEADS_OF_0_5)
         await database.write(add_answered_message)
         assert await database.write(is_confirmation_due)
         assert await database.write(has_narrow_numbers)

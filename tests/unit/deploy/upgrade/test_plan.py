@@ -20,7 +20,7 @@ from tests.books.keys import create_vault
 from tests.books.ledgers import FakeLedger
 from tests.books.postgres import server
 from tests.books.released_schemas import PREVIOUS_HEADS, create_schema
-from tests.unit.services.iso.test_required_switches import CONFIRMED, write_config
+from tests.unit.services.iso.settings_file import CONFIRMED, write_config
 
 __all__ = ["server"]
 

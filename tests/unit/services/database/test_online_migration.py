@@ -1,10 +1,9 @@
 """Large PostgreSQL tables of release 0.5.0 are migrated, and widened between writes."""
 
-import os
 from contextlib import suppress
 
 import pytest
-from sqlalchemy import insert, inspect, select, text
+from sqlalchemy import inspect, select, text
 
 from tallystick.services.database import online_migration, wide_numbers
 from tallystick.services.database.generations.table_generations import (
@@ -17,33 +16,12 @@ from tallystick.services.database.migration_runner import (
 from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES
 from tallystick.services.sql.connections import open_database
 from tests.books.ledgers import FakeLedger
-from tests.books.released_schemas import PREVIOUS_HEADS, create_schema
-
-RELEASED_HEADS = (
-    "approval_batches",
-    "customer_pages",
-    "instant_offers",
-    "payees",
-    "signed_screening",
-    "urgent_messages",
+from tests.books.released_schemas import (
+    HEADS_OF_0_5,
+    PREVIOUS_HEADS,
+    add_answered_message,
+    create_schema,
 )
-"""Those of release 0.5.0."""
-
-
-def add_answered_message(connection):
-    message = {
-        "file": 1,
-        "name": "pacs.008",
-        "state": 3,
-        "came_ms": 1,
-        "people": b"",
-        "sealed": b"",
-    }
-    statement = insert(MESSAGES).values(key=os.urandom(32), **message)
-    number = connection.scalar(statement.returning(MESSAGES.c.number))
-    answer = {"status": "ACSC", "sealed": b"", "made_ms": 1, "staged": 0}
-    connection.execute(insert(ANSWERS).values(id=str(number), message=number, **answer))
-    return number
 
 
 @pytest.fixture
@@ -57,7 +35,7 @@ async def released(url, monkeypatch):
     monkeypatch.setattr(online_migration, "LARGE_TABLE_BYTES", 0)
     monkeypatch.setattr(online_migration, "RETRY_DELAY_S", 0.05)
     database = open_database(url)
-    await database.write(create_schema, RELEASED_HEADS)
+    await database.write(create_schema, HEADS_OF_0_5)
     yield database
     await database.close()
 

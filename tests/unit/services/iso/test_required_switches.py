@@ -7,16 +7,7 @@ from tallystick.__main__ import app
 from tallystick.server.config import ConfigError
 from tallystick.services.iso.config import load_config, load_unconfirmed_config
 from tallystick.services.iso.required_switches import SWITCH_EFFECTS, find_missing_switches
-
-REQUIRED = ["safe_refunds", "hold_back_hits", "request_approval", "may_wait"]
-CONFIRMED = dict.fromkeys(REQUIRED, "true")
-PATHS = 'books = "books.toml"\nkeystore = "key.json"\npassword = "password"\ntoken = "token.jwt"\n'
-
-
-def write_config(folder, switches, bic="BANKDEFF"):
-    lines = "".join(f"{name} = {value}\n" for name, value in switches.items())
-    (folder / "iso.toml").write_text(f'{PATHS}bic = "{bic}"\n{lines}')
-    return folder / "iso.toml"
+from tests.unit.services.iso.settings_file import CONFIRMED, REQUIRED, write_config
 
 
 @pytest.mark.parametrize("switches", [CONFIRMED, dict.fromkeys(SWITCH_EFFECTS, "true")])
