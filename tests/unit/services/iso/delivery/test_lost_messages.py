@@ -5,7 +5,7 @@ from sqlalchemy import select
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.uetr_ids import derive_payment_id
-from tallystick.services.compliance.cases import credit_legs
+from tallystick.services.compliance.screening import credit_legs
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.iso.delivery import lost_messages
 from tests.books.ledgers import ALDER, BIRCH
