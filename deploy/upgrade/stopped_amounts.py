@@ -42,8 +42,8 @@ _RETURNED_TWICE: Final = (
     "hub whether it booked them, and check whether the return was paid too"
 )
 _REJECTED: Final = (
-    "These outgoing amounts are blocked or seized for a hit, although the hub got RJCT. Check "
-    "that it has not refunded them. Their cases ask for that before a seizure"
+    "The hub got RJCT for these outgoing amounts, although their hits are not cleared. They are "
+    "blocked where possible. Check that it has not refunded them, as their cases will ask"
 )
 _OLD_ORDERS: Final = (
     "These held credits have a signed order to return them, which the upgrade carries out while "
@@ -93,7 +93,8 @@ def _iter_findings(snapshot: ReadSnapshot, bank: int) -> Iterator[tuple[str, Sto
         if not payment.is_incoming:
             is_rejected = ANSWERS.c.message == MESSAGES.c.number, ANSWERS.c.status == "RJCT"
             rejection = select(ANSWERS.c.id).where(MESSAGES.c.key == payment.payment, *is_rejected)
-            if connection.execute(rejection).first() and block.blocked_minor + block.seized_minor:
+            is_licensed = block.reviewers_lift_ms and not block.blocked_minor + block.seized_minor
+            if connection.execute(rejection).first() and not is_licensed:
                 yield _REJECTED, payment
             continue
         is_short = block.blocked_minor + block.seized_minor < payment.amount_minor

@@ -66,12 +66,16 @@ def _select_released_credits() -> sa.ColumnElement[bool]:
 
 
 def _select_released_debits(is_touched: sa.ColumnElement[bool]) -> sa.ColumnElement[bool]:
-    """An outgoing payment has left if nothing holds it any more.
+    """An outgoing payment has left if its hits are cleared and nothing holds it any more.
 
     A stored RJCT proves no refund, because a gateway without `safe_refunds` also sent it for a hit.
     """
     is_open = _MESSAGES.c.key == _STOPPED.c.payment, _MESSAGES.c.state != _ENDED
-    return (_STOPPED.c.state == "ended") & ~(is_touched | sa.exists().where(*is_open))
+    hits = sa.table("screening_hits", sa.column("id"), sa.column("state")).c
+    links = sa.table("screening_blocked", sa.column("digest"), sa.column("hit")).c
+    has_hit = links.digest == _STOPPED.c.digest, links.hit == hits.id, hits.state != "cleared"
+    is_held = is_touched | sa.exists().where(*is_open) | sa.exists().where(*has_hit)
+    return (_STOPPED.c.state == "ended") & ~is_held
 
 
 def _select_blocked_or_seized(connection: sa.Connection) -> sa.ColumnElement[bool]:

@@ -1,6 +1,7 @@
 """Outgoing payments with sanctions hits, and the gate that decides about their refunds."""
 
 from functools import partial
+from types import SimpleNamespace
 
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import RestrictionFlag
@@ -13,6 +14,7 @@ from tallystick.services.compliance.screening.requests import (
 )
 from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
+from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.payment.amounts import resolve_ledger_amount
 from tallystick.services.iso.screening.block_coverage import CoverageCheck
 from tallystick.services.iso.screening.refund_gate import RefundGate
@@ -101,3 +103,11 @@ def store_message(connection, raw, state, status=None):
         required = (column for column in table.c if not column.nullable)
         placeholders = {column.name: column.type.python_type() for column in required}
         connection.execute(table.insert().values(placeholders | values))
+
+
+def read_status(gateway, raw):
+    """Return what a status request or a resend gets for a payment whose RJCT is stored."""
+    gateway.harness.index_new_blocks()
+    row = SimpleNamespace(number=1, key=decode_canonical(raw).id)
+    statuses = build_refund_gate(gateway).withhold([(row, None)], {1: Verdict("RJCT")}, True)
+    return gateway.run(statuses)[1].status

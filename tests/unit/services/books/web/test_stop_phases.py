@@ -11,7 +11,6 @@ import pytest
 from sqlalchemy import select
 
 from tallystick.network.proofs.uetr_ids import derive_payment_id
-from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.compliance.cases.blocked_amount_queries import list_blocked_amounts
 from tallystick.services.compliance.cases.customer_freezes import freeze_customer
@@ -24,7 +23,6 @@ from tallystick.services.fraud.payment_record import ObservedPayment, PaymentRes
 from tallystick.services.fraud.screening.incoming_payments import screen_credited_accounts
 from tallystick.services.fraud.screening.refusal_watch import update_refusal_count
 from tallystick.services.iso.intake.undelivered_returns import UndeliveredReturns
-from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.status.lookups import MarkerUse, Unused
 from tallystick.services.iso.store.message_store import State
 from tallystick.services.personal_data.identifiers import iban_identifier, name_identifier
@@ -40,10 +38,10 @@ from tests.books.receiving_bank import (
 )
 from tests.unit.services.books.web.held_credits import hold_back, seize
 from tests.unit.services.books.web.outgoing_hits import (
-    build_refund_gate,
     fund,
     lift_block,
     pass_deadline,
+    read_status,
     store_message,
     submit_hit,
 )
@@ -103,13 +101,6 @@ def list_seizable_minor(gateway):
     viewer = Viewer("screening", participant=ALDER)
     amounts = gateway.run(gateway.harness.books.run_query(list_blocked_amounts, viewer))
     return [amount.amount_minor for amount in amounts if amount.step == "seize"]
-
-
-def read_status(gateway, raw):
-    gateway.harness.index_new_blocks()
-    row = SimpleNamespace(number=1, key=decode_canonical(raw).id)
-    statuses = build_refund_gate(gateway).withhold([(row, None)], {1: Verdict("RJCT")}, True)
-    return gateway.run(statuses)[1].status
 
 
 def count_conflicts(gateway):

@@ -21,6 +21,7 @@ from tests.unit.services.books.web.outgoing_hits import (
     fund,
     lift_block,
     pass_deadline,
+    read_status,
     store_message,
     submit_hit,
 )
@@ -50,6 +51,7 @@ def test_migration_converts_each_state_and_blocks_what_was_wrongly_unblocked(gat
     blocked_debit = submit_hit(gateway, "Halvard Isenkrau", AMOUNT_MINOR)
     lifted_debit = submit_hit(gateway, "Brisca Nolvaren", AMOUNT_MINOR)
     pass_deadline(gateway)
+    bank.decide("Brisca Nolvaren", "clear_hit")
     lift_block(gateway, digest(lifted_debit))
     delivered = hold_back(gateway, "Korvath Dulsimer")
     bank.decide("Korvath Dulsimer", "clear_hit")
@@ -102,14 +104,16 @@ def test_migration_converts_each_state_and_blocks_what_was_wrongly_unblocked(gat
     assert gateway.run(describe_stopped_amounts(gateway.harness.books, ALDER)) == []
 
 
-@pytest.mark.parametrize("is_attesters_block", [False, True])
-def test_old_rejection_does_not_lift_the_block_of_a_confirmed_hit(gateway, is_attesters_block):
+@pytest.mark.parametrize("owner", ["ledger", "attester", "nobody"])
+def test_old_rejection_under_a_confirmed_hit_becomes_blck(gateway, owner):
     name = "Halvard Isenkrau"
-    fund(gateway, AMOUNT_MINOR)
+    blocked_minor = 0 if owner == "nobody" else AMOUNT_MINOR
+    if blocked_minor:
+        fund(gateway, blocked_minor)
     raw = submit_hit(gateway, name, AMOUNT_MINOR)
     digest = gateway.scenario.digest(raw)
     pass_deadline(gateway)
-    if is_attesters_block:
+    if owner == "attester":
         lift_block(gateway, digest)
     hit_id, now_ms = gateway.bank.find_hit(name)[1]["id"], gateway.ledger.now_ms + 1
     gateway.run(gateway.database.write(confirm_hit, ALDER, hit_id, now_ms))
@@ -124,6 +128,7 @@ def test_old_rejection_does_not_lift_the_block_of_a_confirmed_hit(gateway, is_at
     gateway.run(gateway.database.write(migrate))
     gateway.restart()
     gateway.pass_block_deadline()
+    assert read_status(gateway, raw) == "BLCK"
     gateway.work()
-    assert gateway.read_payment(name)["phase"] == "may_be_released"
-    assert gateway.read_blocked_minor(raw) == AMOUNT_MINOR
+    assert (read_status(gateway, raw), gateway.read_blocked_minor(raw)) == ("BLCK", blocked_minor)
+    assert (gateway.read_payment(name)["phase"] == "may_be_released") == bool(blocked_minor)
