@@ -11,6 +11,7 @@ import asyncio
 import json
 import os
 import random
+import shutil
 import signal
 import subprocess
 import sys
@@ -75,10 +76,7 @@ def mount_small_disks(network: LocalNetwork) -> Iterator[dict[str, SmallDisk]]:
                 mount.rmdir()
                 break
             disks[name] = SmallDisk(mount)
-            (mount / "data").mkdir(mode=0o700)
-            if (folder / "data").exists():
-                (folder / "data").rmdir()
-            (folder / "data").symlink_to(mount / "data")
+            (folder / "data").symlink_to(shutil.move(folder / "data", mount))
             (folder / "node.log").symlink_to(mount / "node.log")
         yield disks
     finally:

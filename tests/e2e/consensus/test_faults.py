@@ -213,9 +213,7 @@ async def test_node_halts_on_full_disk_and_recovers_after_resize(
     network = LocalNetwork.init(tmp_path / "network", engine=engine)
     victim = network.members[-1]
     data = network.node_folder(victim) / "data"
-    if data.exists():
-        data.rmdir()
-    data.symlink_to(small_disk)
+    data.symlink_to(shutil.move(data, small_disk))
     try:
         await asyncio.to_thread(network.start_all)
         workload = PaymentClients(network)
