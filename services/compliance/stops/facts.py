@@ -299,6 +299,8 @@ class StopReader:
             facts = facts._replace(can_block=False, is_returnable=False)
         may_be_unrecorded = self.restored_ms >= credit_ms > 0 and repayments.has_unique_uetr
         transfer = _classify_return(payment, facts, repayments, may_be_unrecorded)
+        if transfer is Transfer.NONE and may_be_unrecorded and self._may_arrive(facts, repayments):
+            transfer = Transfer.OPEN
         return_id = repayments.next_id
         facts = facts._replace(
             transfer=transfer,
@@ -307,6 +309,23 @@ class StopReader:
             has_other_return=repayments.has_any and transfer is not Transfer.SETTLED,
         )
         return stop._replace(facts=facts, return_id=return_id)
+
+    def _may_arrive(self, facts: Facts, repayments: transfers.Repayments) -> bool:
+        """Return whether a return that a restore has lost could race the officers' next step.
+
+        It cannot once it has expired, or once one of its ids has been used since the restore. Using
+        up the id ends the hub's own returns, so that waits until officers have decided the hits.
+        It also waits while the restore leaves the payment in doubt, which covers clock skew.
+        """
+        snapshot = self._snapshot
+        if facts.is_released or facts.verdict is Verdict.OPEN or repayments.next_id is None:
+            return False
+        expiry_ms = self.restored_ms + snapshot.genesis.parameters.max_validity_ms
+        return (
+            facts.is_returnable
+            and self.restored_ms + CONTROL_VALID_MS < snapshot.as_of.time_ms <= expiry_ms
+            and read_time_ms(snapshot, repayments.last_position) <= self.restored_ms
+        )
 
     def _read_message(self, stop: Stop, has_unique_uetr: bool) -> Stop:
         """Add the verdict, and what follows from having or lacking the credit's message."""

@@ -55,6 +55,8 @@ class Repayments(NamedTuple):
     """The ids under which the whole amount has gone back to the payer."""
     has_any: bool
     """Whether any amount has."""
+    last_position: int
+    """The position of the latest use of an id, or -1."""
 
 
 def read_debit(snapshot: ReadSnapshot, payment: StoppedPayment) -> Debit:
@@ -110,6 +112,7 @@ def read_repayments(
         is_pending=bool(pending_ids),
         in_full=[row.id for row in settled if row.amount_minor == payment.amount_minor],
         has_any=bool(settled),
+        last_position=max((row.position for row in uses), default=-1),
     )
 
 

@@ -57,6 +57,7 @@ _OUTSTANDING: Final = {
     ),
 }
 """What is still missing in each phase. The other phases need nothing."""
+_CANCELLING: Final = "The gateway is making sure that no earlier return can settle."
 _AUTOMATIC_PHASES: Final = (Phase.IN_FLIGHT, Phase.BLOCKING, Phase.RELEASING, Phase.RETURNING)
 
 
@@ -81,6 +82,8 @@ def describe(stop: Stop) -> Description:
         outstanding = ""
     elif phase is Phase.SEIZED and facts.is_incoming and facts.verdict is Verdict.CLEAR:
         outstanding = "The amount was seized, so the payment is not delivered."
+    elif stop.step is Step.CANCEL_RETURN:
+        outstanding = _CANCELLING
     cause = _describe_refusal(stop)
     return Description(
         phase,
@@ -99,6 +102,7 @@ def find_return_error(stop: Stop) -> str:
         return ""
     is_leaving = facts.is_released or facts.has_order or facts.transfer is not Transfer.NONE
     errors = {
+        _CANCELLING: stop.step is Step.CANCEL_RETURN,
         "Only an incoming payment that is still held back can be returned.": (
             is_leaving or not facts.is_incoming
         ),

@@ -191,6 +191,18 @@ def test_return_that_a_restore_has_voided_is_cancelled_before_the_release(gatewa
     assert (gateway.is_delivered(incoming), gateway.pay_return(incoming)) == (True, False)
 
 
+@pytest.mark.parametrize("decision", ["clear_hit", "confirm_hit"])
+def test_return_that_a_restore_has_lost_cannot_follow_a_release_or_a_seizure(gateway, decision):
+    incoming = hold_back(gateway, NAME)
+    gateway.fund_return()
+    restore(gateway)  # the backup is older than the officers' order
+    gateway.bank.decide(NAME, decision)
+    gateway.work()
+    expected = ("released", 0) if decision == "clear_hit" else ("held", AMOUNT_MINOR)
+    assert settle(gateway, incoming.raw) == expected
+    assert not gateway.pay_return(incoming)
+
+
 def test_every_leg_from_an_account_with_a_hit_is_blocked(gateway):
     ledger, scenario = gateway.ledger, gateway.scenario
     payer, amounts = ledger.open(BIRCH), {ledger.open(ALDER): 1, ledger.open(ALDER): 900_00}
