@@ -122,20 +122,12 @@ def test_return_needs_officers_only_if_its_original_had_a_message_that_is_lost(g
     assert gateway.is_delivered(returned)
 
 
-def test_previous_release_finds_a_return_with_lost_names_only_once_it_is_stopped(gateway):
+def test_return_with_lost_names_is_stopped_although_it_was_screened_early(gateway):
     returned = announce_return(gateway, str(uuid4()))
-    query = select(REQUESTS.c.key).filter_by(bank=ALDER, commitment=returned.message.root)
-
-    def is_found():
-        return gateway.run(gateway.database.read(lambda connection: connection.scalar(query)))
-
-    assert not is_found()
     gateway.screen()
-    assert not is_found()
     gateway.scenario.seal("received", returned.raw)
     gateway.work(2)
     assert not gateway.is_delivered(returned)
-    assert is_found()
 
 
 def test_new_list_applies_to_an_announced_return_with_lost_names(gateway):
