@@ -28,6 +28,7 @@ from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
+from tallystick.services.compliance.screening.lists import read_current_digest
 from tallystick.services.database.blocks.block_ranges import store_ranges
 from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.database.tables.screening import REQUESTS
@@ -183,7 +184,8 @@ class GatewayHarness:
     async def screen(self) -> None:
         """Give every open screening request its result, in place of the fraud service."""
         results = update(REQUESTS).where(REQUESTS.c.is_screened.is_not(True))
-        results = results.values(is_screened=True, is_clear=not self.has_hits)
+        lists = await self.database.read(read_current_digest, self.bank)
+        results = results.values(is_screened=True, is_clear=not self.has_hits, lists=lists)
         await self.database.write(lambda connection: connection.execute(results).rowcount)
 
     def _look_up_accounts(self, snapshot: Any, marks: Any) -> Any:

@@ -5,6 +5,7 @@ from unittest.mock import AsyncMock
 import pytest
 from sqlalchemy import update
 
+from tallystick.services.compliance.screening.lists import ListVersion, activate_list
 from tallystick.services.database.tables.interbank import OFFERS
 from tallystick.services.iso.delivery.envelope_store import EnvelopeStore
 from tallystick.services.iso.delivery.lost_messages import RETRY_MS, SAVE_INTERVAL_MS
@@ -55,6 +56,8 @@ async def test_payment_despite_a_lost_refusal_stays_unapplied(banks, proof):
 
 async def test_lost_acceptance_gets_no_status_until_the_sender_proves_it(banks, monkeypatch):
     alder, birch = banks
+    names = ListVersion(BIRCH, "own", 0, bytes(32), 1, 1, "", 1, 1, None)
+    await birch.database.write(activate_list, names, b"")  # a stopped credit needs a current list
     payment = await accept(banks)
     await lose_answers(birch)
     payment.pay()

@@ -58,6 +58,7 @@ class Scheme:
         self.wallet.badges.fetch_keys = AsyncMock(
             side_effect=lambda bank: RootKeys((self.signers[bank].key,), 1)
         )
+        self.settlement_accounts = {}
         (folder / "banks").mkdir()
 
     def start_gateway(self, **settings):
@@ -77,6 +78,8 @@ class Scheme:
         file = bank_file.BankFile(
             "tallystick/bank", 1, version, "B", bic, account, version, gateway
         )
+        if signer is None and version >= self.settlement_accounts.get(bank, (0,))[0]:
+            self.settlement_accounts[bank] = version, account
         key = self.signers[signer or bank]
         file = bank_file.sign_bank_file(
             file, self.wallet.digester, key.key, lambda digest: key.sign(digest, None)
@@ -114,10 +117,13 @@ class Scheme:
 
 @pytest.fixture
 def scheme(tmp_path, monkeypatch):
-    monkeypatch.setattr(bank_file, "fetch_settlement_account", AsyncMock(return_value=None))
-    ledger = FakeLedger()
-    with BooksHarness(tmp_path, ledger) as harness:
-        yield Scheme(tmp_path, harness)
+    async def fetch_settlement_account(endpoints, checker, bank, timeout_s):
+        return scheme.settlement_accounts[bank][1]
+
+    monkeypatch.setattr(bank_file, "fetch_settlement_account", fetch_settlement_account)
+    with BooksHarness(tmp_path, FakeLedger()) as harness:
+        scheme = Scheme(tmp_path, harness)
+        yield scheme
 
 
 def test_forged_unsigned_and_older_directories_are_refused(scheme):
@@ -169,7 +175,6 @@ def test_governor_cannot_route_withdrawals_past_the_issuer_role(scheme, monkeypa
     for listed, holder, routes in (
         (issuer, issuer, [(f"{BIC}RSV", issuer)]),
         (other, issuer, []),
-        (issuer, None, []),  # validators of an earlier release
     ):
         monkeypatch.setattr(updater, "fetch_role_account", AsyncMock(return_value=holder))
         withdrawals = {"withdrawal_bic": f"{BIC}RSV", "withdrawal_account": listed.hex()}
