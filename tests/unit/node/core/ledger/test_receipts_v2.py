@@ -50,11 +50,11 @@ def build_level_2_ledger() -> FakeLedger:
     Heights 1 to 3 open and fund two accounts at level 1. Height 4 has a payment, and height 5 the
     upgrade. Height 6 has two payments, one of which an AML rule rejects.
     """
-    fake_ledger = FakeLedger(replace(make_test_genesis(), governor=CENTRAL))
+    fake_ledger = FakeLedger(replace(make_test_genesis(), governor=CENTRAL), level=1)
     alice, bob = fake_ledger.open(ALDER), fake_ledger.open(BIRCH)
     fake_ledger.seal(fake_ledger.make_issue(alice, 30_000_00))
     fake_ledger.seal(fake_ledger.make_transfer(alice, bob, 25_00))
-    fake_ledger.raise_level()
+    fake_ledger.upgrade_to(2)
     fake_ledger.seal(
         fake_ledger.make_transfer(alice, bob, 10_00),
         fake_ledger.make_transfer(alice, bob, CAP_MINOR + 1),
@@ -133,10 +133,10 @@ def test_blocks_below_level_2_keep_storage_format() -> None:
 
 
 def test_statement_with_level_2_payments_verifies() -> None:
-    fake_ledger = FakeLedger()
+    fake_ledger = FakeLedger(level=1)
     alice, bob = fake_ledger.open(ALDER), fake_ledger.open(BIRCH)
     fake_ledger.seal(fake_ledger.make_issue(alice, 30_000_00))
-    fake_ledger.raise_level()
+    fake_ledger.upgrade_to(2)
     key = ACCOUNT_KEY_PREFIX + alice.account
     opening_proof = LedgerReader(fake_ledger.ledger).prove_record(key)
     (outcome,) = fake_ledger.seal(fake_ledger.make_transfer(alice, bob, 10_00))
