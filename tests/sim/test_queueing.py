@@ -40,7 +40,7 @@ _net = NettingPass.run_netting
 @pytest.mark.long(after=1)
 @pytest.mark.parametrize(
     ("engine", "numbers"),
-    [("pbft", [5]), ("raft", [5]), ("pbft", [*range(7), 18]), ("raft", range(8))],
+    [("pbft", [5, 14]), ("raft", [5]), ("pbft", [*range(7), 18]), ("raft", range(8))],
     ids=["pbft", "raft", "pbft-long", "raft-long"],
 )
 def test_seeds_cover_all_cases_and_keep_invariants(engine: Engine, numbers) -> None:
