@@ -9,11 +9,13 @@ from datetime import UTC, date
 from typing import Final
 
 from tallystick.network.iso20022.instant_fields import (
+    FEDNOW,
     INSTANT,
     find_acceptance_time,
     has_local_instrument,
 )
 from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.values import Return
 from tallystick.services.iso.messages.execution_dates import to_unix_ms
 from tallystick.services.iso.messages.payment_status import Verdict, gateway_rejection_status
 
@@ -41,6 +43,12 @@ NOT_SUPPORTED: Final = gateway_rejection_status(
 NEEDS_APPROVAL: Final = gateway_rejection_status(
     "AM14", "The instant payment exceeds what the gateway's key may pay without an approval."
 )
+_NOT_ENABLED: Final = gateway_rejection_status(
+    "DNOR", "This bank has not enabled instant payments. Omit INST to make an ordinary payment."
+)
+_WRONG_INSTRUMENT: Final = gateway_rejection_status(
+    "FF05", "Only a pacs.008 with INST can be instant. Omit LclInstrm to make an ordinary payment."
+)
 REFUSED_TEXT: Final = "The payee's bank refused the instant payment."
 _NO_TIME: Final = gateway_rejection_status("FF01", "An instant payment requires AccptncDtTm.")
 _CHECK_TIME: Final = "Check the sender's clock and the UTC offset."
@@ -63,6 +71,19 @@ def is_instant(message: Message) -> bool:
 def is_instant_document(name: str, canonical: bytes) -> bool:
     """Like `is_instant`. The transaction's local instrument overrides that of the group header."""
     return name.startswith("pacs.008") and has_local_instrument(canonical, INSTANT)
+
+
+def check_instrument(payment: Message, is_enabled: bool) -> Verdict | None:
+    """Return the rejection for a payment that asks to be instant and cannot be, or else None.
+
+    Its hub would refund the payer after a few seconds, so it must not become an ordinary payment.
+    """
+    if is_instant(payment):
+        return None if is_enabled else _NOT_ENABLED
+    if isinstance(payment.content, Return):  # it only quotes the original's instrument
+        return None
+    is_requested = any(has_local_instrument(payment.canonical, code) for code in (INSTANT, FEDNOW))
+    return _WRONG_INSTRUMENT if is_requested else None
 
 
 def is_urgent(message: Message) -> bool:

@@ -9,9 +9,6 @@ from collections.abc import Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 
-import structlog
-
-from tallystick.network.iso20022.instant_fields import FEDNOW, INSTANT, has_local_instrument
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import decode
@@ -25,12 +22,10 @@ from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.services.iso.store.message_store import MessageRow
 from tallystick.wallet.core.signed_transaction import Signed
 
-log = structlog.get_logger("iso")
-
 
 @dataclass(frozen=True, slots=True)
 class InstantPayments:
-    """One gateway's instant payments. Without `is_enabled`, they are paid like any other."""
+    """One gateway's instant payments. Without `is_enabled`, new ones are rejected."""
 
     is_enabled: bool
     sender: OfferSender
@@ -45,19 +40,6 @@ class InstantPayments:
         if row.signed is None or not instant_terms.is_instant(message):
             return self.is_instant(message)
         return isinstance(signed := decode(row.signed), Transfer) and signed.settle_by_ms > 0
-
-    def warn_if_disabled(self, payments: Sequence[RoutedPayment]) -> None:
-        """Log the instant payments that are about to be paid without a deadline."""
-        for payment in (item for item in payments if not item.terms.deadline_ms):
-            document = payment.message.canonical
-            if instant_terms.is_instant(payment.message):
-                event = "an INST payment is paid without a deadline; set instant = true"
-            elif any(has_local_instrument(document, code) for code in (INSTANT, FEDNOW)):
-                event = "a payment is paid without a deadline; only a pacs.008 with INST is instant"
-            else:
-                continue
-            if not payment.route.original:  # a return only quotes the instrument
-                log.warning(event, payment=payment.row.key.hex())
 
     def count(
         self, payments: Sequence[PaymentWithRow], verdicts: StatusesByMessage, now_ms: int

@@ -122,11 +122,6 @@ async def test_invalid_return_keeps_its_id():
             await validate(sample_document("pacs.004.001.09").replace(old, new))
 
 
-async def test_instant_order_is_rejected_alone():
-    text = sample_document("pain.001.001.09").replace("</PmtId>", f"</PmtId>{INSTANT}", 1)
-    assert list_reasons(await validate(text)) == ["FF05", "", ""]
-
-
 async def test_refusal_lists_the_errors_and_denies_no_earlier_payment():
     batch = to_batch(*map(payment_xml, make_uetrs(FAULTS_MAX))).replace(IBAN, WRONG_IBAN)
     early_return = sample_document("pacs.004.001.09").replace(DAY, "2099-01-01")

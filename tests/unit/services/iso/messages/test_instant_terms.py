@@ -2,14 +2,18 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from tallystick.deploy.bank import instant_checks
 from tallystick.deploy.bank.instant_checks import has_closed_hours
+from tallystick.network.iso20022.messages import iter_messages
 from tallystick.network.proofs.business_calendar import NO_CALENDAR, CalendarRecord
 from tallystick.network.wire.transactions.queues import BusinessDay
 from tallystick.services.iso.messages import instant_terms
 from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
 from tests.unit.services.iso.instant_samples import INSTANT, build_answer, build_instant
 
+FEDNOW = INSTANT.replace("<Cd>INST</Cd>", "<Prtry>FDNA</Prtry>")
 MIDNIGHT_MS = 1_798_761_600_000
 PAYMENT = build_instant(UETR, MIDNIGHT_MS)
 
@@ -28,6 +32,28 @@ def test_only_a_pacs008s_own_local_instrument_counts():
     for text, expected in cases.items():
         message = parse_single_message(text)
         assert (message.faults, instant_terms.is_instant(message)) == ((), expected)
+
+
+@pytest.mark.parametrize(
+    ("name", "instrument", "reasons"),
+    [
+        ("pacs.008.001.08", INSTANT, ["DNOR", None]),
+        ("pacs.008.001.08", FEDNOW, ["FF05", "FF05"]),
+        ("pacs.008.001.08", INSTANT.replace("INST", "CORE"), [None, None]),
+        ("pacs.009.001.08", INSTANT, ["FF05", "FF05"]),
+        ("pacs.009.001.08", FEDNOW, ["FF05", "FF05"]),
+        ("pain.001.001.09", INSTANT, ["FF05", "FF05"]),
+        ("pain.001.001.03", INSTANT, ["FF05", "FF05"]),
+        ("pacs.004.001.09", INSTANT, [None, None]),
+    ],
+)
+def test_payment_that_asks_to_be_instant_is_never_an_ordinary_one(name, instrument, reasons):
+    text = sample_document(name).replace("</PmtId>", f"</PmtId>{instrument}")
+    text = text.replace("</TxInf>", f"<OrgnlTxRef>{instrument}</OrgnlTxRef></TxInf>")
+    payment = next(iter_messages([text.encode()]))
+    assert instrument.encode() in payment.canonical
+    verdicts = [instant_terms.check_instrument(payment, is_enabled) for is_enabled in (False, True)]
+    assert [verdict and verdict.reason for verdict in verdicts] == reasons
 
 
 def test_deadline_is_the_same_in_every_notation():
