@@ -65,7 +65,7 @@ def pay(db, iban, amount, creditor):
 
 
 def handle_status(db, report):
-    """Record the first final status, and refund only RJCT. PDNG and BLCK are not final."""
+    """Record the first final status, and refund only RJCT. PDNG is never final."""
     if report.type == "pacs.002" and report.is_final:
         rows = "type = ? AND reference = ? AND status IS NULL"
         key = "pacs.004" if report.original_type == "pacs.004" else "pacs.008", report.reference

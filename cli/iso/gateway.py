@@ -88,6 +88,7 @@ def send_messages(
         raise typer.Exit(EXIT_PENDING) from None
     if "<TxSts>RJCT<" in response or "<RjctgPtyRsn>" in response:
         raise typer.Exit(EXIT_REJECTED)
+    # A resend repeats the BLCK that release 0.6.0 stored for blocked funds.
     if "<TxSts>PDNG<" in response or "<TxSts>BLCK<" in response:
         raise typer.Exit(EXIT_PENDING)
 

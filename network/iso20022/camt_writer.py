@@ -22,6 +22,7 @@ from tallystick.network.iso20022.xml_writer import (
     document_element,
     parent_element,
     party_or_agent_element,
+    reason_elements,
     text_element,
 )
 from tallystick.network.wire.money import format_amount
@@ -265,11 +266,8 @@ def _build_transaction_details(details: Details, booked: datetime) -> str:
     return_reason = details.return_reason
     return_info = ""
     if return_reason is not None:
-        return_info = parent_element(
-            "RtrInf",
-            code_element("Rsn", return_reason.code),
-            *(text_element("AddtlInf", text, 105) for text in return_reason.texts),
-        )
+        reason = reason_elements(return_reason.code, return_reason.texts)
+        return_info = parent_element("RtrInf", reason)
     return "".join(
         (
             parent_element(

@@ -41,7 +41,7 @@ def quote_instant_payment(
 
     Args:
         position: The payment's 1-based position in a status request.
-        group: The elements that identify the original message, if it is known.
+        group: The elements that identify the original message.
     """
     content, canonical, payment_type = message.content, message.canonical, b""
     agent: Agent | None

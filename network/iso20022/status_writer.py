@@ -26,12 +26,14 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Agent, Header, PaymentIds
 from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.network.iso20022.xml_writer import (
+    NOT_PROVIDED,
+    REASON_LENGTH_MAX,
     agent_element,
     build_xml_file,
-    code_element,
     datetime_element,
     parent_element,
     party_or_agent_element,
+    reason_elements,
     text_element,
 )
 
@@ -44,7 +46,6 @@ _TEXT_LINES_MAX: Final = 2
 """The number of 105-character `AddtlInf` lines that CBPR+ allows per reason."""
 _CUSTOMER_LINES_MAX: Final = 5
 """The number of `AddtlInf` lines in a pain.002, which must fit a whole validation error."""
-_LINE_LENGTH_MAX: Final = 105
 
 _STATUS_PATTERN: Final = re.compile(r"<TxSts>([^<]*)<")
 _REASON_PATTERN: Final = re.compile(r"<Rsn><(?:Cd|Prtry)>([^<]*)<")
@@ -116,7 +117,7 @@ def build_payment_status_report(
         parent_element(
             "TxInfAndSts",
             quoted.status_id,
-            parent_element("OrgnlGrpInf", group),
+            "" if quoted.group else parent_element("OrgnlGrpInf", group),
             text_element("OrgnlInstrId", ids.instruction),
             text_element("OrgnlEndToEndId", ids.end_to_end),
             text_element("OrgnlTxId", ids.transaction),
@@ -351,7 +352,7 @@ def build_rejection_file(
     """
     content = parent_element(
         "admi.002.001.01",
-        parent_element("RltdRef", text_element("Ref", reference or "NOTPROVIDED")),
+        parent_element("RltdRef", text_element("Ref", reference or NOT_PROVIDED)),
         parent_element(
             "Rsn",
             text_element("RjctgPtyRsn", reason),
@@ -434,11 +435,10 @@ def _extract_original_payment(
 
 
 def _identify_original_message(payment: _OriginalPayment) -> str:
-    if not (payment.message_id and payment.message_name):
-        return ""
+    """A pacs.002 must name the original message exactly once, even if the request did not."""
     return (
-        text_element("OrgnlMsgId", payment.message_id)
-        + text_element("OrgnlMsgNmId", payment.message_name)
+        text_element("OrgnlMsgId", payment.message_id or NOT_PROVIDED)
+        + text_element("OrgnlMsgNmId", payment.message_name or NOT_PROVIDED)
         + text_element("OrgnlCreDtTm", payment.created)
     )
 
@@ -504,11 +504,8 @@ def _build_reason(
     originator = parent_element(
         "Orgtr", "" if organization_id else text_element("Nm", responder.name, 140), organization_id
     )
-    lines = (
-        text_element("AddtlInf", line, _LINE_LENGTH_MAX)
-        for line in _wrap_text(text or "", lines_max)
-    )
-    return parent_element(tag, originator, code_element("Rsn", reason), *lines)
+    lines = _wrap_text(text or "", lines_max)
+    return parent_element(tag, originator, reason_elements(reason, lines))
 
 
 def _wrap_text(text: str, lines_max: int) -> list[str]:
@@ -517,7 +514,7 @@ def _wrap_text(text: str, lines_max: int) -> list[str]:
     """
     return wrap(
         " ".join(text.split()),
-        _LINE_LENGTH_MAX,
+        REASON_LENGTH_MAX,
         drop_whitespace=False,
         break_on_hyphens=False,
         max_lines=lines_max,

@@ -5,6 +5,7 @@ untrusted input cannot make a response invalid.
 """
 
 import re
+from collections.abc import Sequence
 from datetime import date, datetime
 from typing import Final
 
@@ -13,6 +14,11 @@ from tallystick.network.iso20022.canonical_form import escape_text
 from tallystick.network.iso20022.field_formats import FORMATS
 from tallystick.network.iso20022.messages import NAMESPACE
 from tallystick.network.iso20022.values import Account, Agent, Party
+
+NOT_PROVIDED: Final = "NOTPROVIDED"
+"""The conventional value of a mandatory element that is not known."""
+REASON_LENGTH_MAX: Final = 105
+"""The length of one line of a reason's explanation."""
 
 _DECLARATION: Final = '<?xml version="1.0" encoding="UTF-8"?>\n'
 _INVALID_XML_CHARS: Final = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
@@ -69,6 +75,14 @@ def code_element(tag: str, text: str | None) -> str:
     return parent_element(
         tag, text_element("Cd" if _CODE_PATTERN.fullmatch(text) else "Prtry", text)
     )
+
+
+def reason_elements(code: str | None, lines: Sequence[str] = ()) -> str:
+    """Return a reason's code and explanation. ISO 20022 requires an explanation with NARR."""
+    if code == "NARR" and not any(lines):
+        lines = [NOT_PROVIDED]
+    explanation = (text_element("AddtlInf", line, REASON_LENGTH_MAX) for line in lines)
+    return code_element("Rsn", code) + "".join(explanation)
 
 
 def agent_element(tag: str, bank: Agent | None) -> str:

@@ -13,6 +13,7 @@ from lxml import etree
 
 from localnet.consortium import HOST
 from localnet.errors import ScriptError
+from localnet.hub_messages import Order
 from localnet.network import BOOKS
 from localnet.payment_hub import Message
 from localnet.production_bank import ProductionBank
@@ -73,12 +74,16 @@ class HttpsHub:
             self._receive("", body)
         return body
 
-    def request_status(self, uetr: str) -> bool:
-        """Get the status of one of the bank's payments, and return whether it has any."""
-        body = self._request("GET", f"/{uetr}")
-        for event in read_events(self.bic, "", body) if body else ():
-            self._on_event(event._replace(about="pacs.008"))
-        return bool(body)
+    def request_status(self, order: Order) -> bool:
+        """Get the status of a payment or return, and return whether the gateway has stored it."""
+        message_type = order.message_type[:8]
+        body = self._request("GET", f"/{order.uetr}?type={message_type}")
+        # A PDNG that quotes no message can also mean that the gateway cannot search now.
+        if not body or (b"<TxSts>PDNG<" in body and b"<OrgnlMsgId>NOTPROVIDED<" in body):
+            return False
+        for event in read_events(self.bic, "", body):
+            self._on_event(event)
+        return True
 
     def consume_outbox(self) -> None:
         """Fetch and acknowledge messages until stopped."""

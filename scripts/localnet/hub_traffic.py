@@ -171,7 +171,7 @@ class HubTraffic:
 
         def send_again(submission: Submission) -> None:
             if submission in sampled and submission.kind == PAYMENT:
-                hub.request_status(submission.orders[0].uetr)
+                hub.request_status(submission.orders[0])
             hub.submit(submission.text)
 
         hub, finished = self.hubs[bic], self.copy_records().list_finished()
@@ -248,7 +248,7 @@ class HubTraffic:
 
     def _request_missing_statuses(self) -> None:
         for orders in list(self.unconfirmed):
-            if self.hubs[orders[0].debtor.bic].request_status(orders[0].uetr):
+            if self.hubs[orders[0].debtor.bic].request_status(orders[0]):
                 self.unconfirmed.remove(orders)
                 self.records.orders += orders
         for uetr, statuses in self.copy_records().group_offer_statuses().items():

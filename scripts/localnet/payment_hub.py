@@ -75,8 +75,10 @@ class Message:
 
     @property
     def status(self) -> Status:
+        """The codes. Blocked funds are BLCK, as the previous release's gateways report them."""
         reason = self.find("StsRsnInf/Rsn/Cd") or self.find("StsRsnInf/Rsn/Prtry")
-        return Status(self.find("TxSts"), reason)
+        status = Status(self.find("TxSts"), reason)
+        return Status("BLCK") if status == ("PDNG", "BLOCKED") else status
 
     @property
     def amount_minor(self) -> int:

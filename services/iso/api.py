@@ -46,10 +46,8 @@ from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.intake.file_intake import Intake, IntakeResult
 from tallystick.services.iso.intake.inbox import Inbox
 from tallystick.services.iso.messages.instant_terms import FINAL_WITHIN_S, is_time_critical
-from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.response_body import MULTIPART, XML, build_response, stream_response
-from tallystick.services.iso.status.refunds import refuses_only_message
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.report_store import REPORT_REQUEST
 from tallystick.services.iso.worker import GatewayWorker
@@ -70,12 +68,18 @@ ERROR_STYLE: Final = ErrorStyle(
     unknown_outcome_note="The message may have been accepted. It is safe to resend it: it is paid at most once.",
 )
 
+_QUERY_PATTERNS: Final = {
+    "scope": "^instance$",
+    "type": r"^pacs\.00[489]$",
+    "sender": "^[A-Z0-9]{8}([A-Z0-9]{3})?$",
+}
+
 ROUTES: Final = RouteTable()
 API_DESCRIPTION: Final = ApiDescription(
     "Tallystick ISO 20022 gateway",
     "Receives a bank's ISO 20022 messages, pays them on the ledger and answers them.",
     MappingProxyType({"uetr": "^[0-9a-fA-F-]{36}$"}),
-    MappingProxyType(outbox_api.QUERY_PATTERNS | {"scope": "^instance$"}),
+    MappingProxyType(outbox_api.QUERY_PATTERNS | _QUERY_PATTERNS),
 )
 
 
@@ -95,8 +99,8 @@ class GatewayApiDependencies:
     vault: Vault
     level: LevelWait
     answer_s: float
-    status_from_ledger: Callable[[str, str | None], Awaitable[bytes | None]] | None = None
-    """Returns the pacs.002 for a UETR that the store lacks, for example after a restore."""
+    find_status: Callable[[str, str | None, str | None], Awaitable[bytes | None]] | None = None
+    """See `InquiryHandler.build_status_report`."""
     refuses_node_tokens: bool = False
     """Whether tokens with the scope `submit` are refused."""
     instant_intake: Intake | None = None
@@ -210,31 +214,30 @@ async def _ingest_ordinary_request(
     "iso_answers",
     "GET /v1/iso20022/{uetr}",
     frozenset({Scope.GATEWAY, Scope.READ_OWN}),
+    query={
+        "type": "Only the payment of this message type: `pacs.008`, `pacs.009` or `pacs.004`.",
+        "sender": "The BIC in the payment's `InstgAgt`. Give it for an incoming payment.",
+    },
     media_types=(XML, MULTIPART),
     refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND, RejectReason.NOT_READY),
 )
 async def _get_status_reports(request: web.Request) -> web.Response:
-    """Get the latest status reports for the payments with this UETR."""
+    """Get the latest status reports for the payments with this UETR. Each has the status that a
+    pacs.028 with the same values gets.
+    """
     parts = _authorize_caller(request)
     _require_level(parts)
     uetr = request.match_info["uetr"].lower()
-    try:
-        ids = ids_for_uetr(uetr)
-    except Refused as error:
-        raise Refused(RejectReason.BAD_REQUEST, error.detail) from None
-    rows = await parts.database.read(message_store.find_messages, ids)
+    message_type, sender = request.query.get("type"), request.query.get("sender")
+    if message_type not in (None, *MESSAGE_TYPES):
+        raise Refused(RejectReason.BAD_REQUEST, f"type must be one of {', '.join(MESSAGE_TYPES)}")
+    numbers = await _find_latest_attempts(parts, uetr)
+    types = [message_type] if message_type or sender or not numbers else [*numbers]
     reports = []
-    for message_type in MESSAGE_TYPES:
-        attempts = [
-            rows[id_]
-            for id_ in list_attempt_ids(derive_payment_id(message_type, uetr))
-            if id_ in rows and rows[id_].state is not State.CHECKED
-        ]
-        if attempts:
-            reports += await _load_latest_reports(parts, uetr, message_type, attempts[-1])
-    if not reports and parts.status_from_ledger is not None:
-        report = await parts.status_from_ledger(uetr, None)
-        reports = [] if report is None else [report]
+    for name in types:
+        if parts.find_status and (report := await parts.find_status(uetr, name, sender)):
+            number = None if sender or name is None else numbers.get(name)
+            reports.append(await _prefer_stored_response(parts, number, report))
     if not reports:
         raise Refused(RejectReason.NOT_FOUND, f"no payment with UETR {uetr} has been received")
     if Scope.GATEWAY not in request[PRINCIPAL].scopes:
@@ -243,22 +246,31 @@ async def _get_status_reports(request: web.Request) -> web.Response:
     return build_response(request, reports)
 
 
-async def _load_latest_reports(
-    parts: GatewayApiDependencies, uetr: str, message_type: str, row: message_store.MessageRow
-) -> list[bytes]:
-    """Return the responses to a payment's last stored attempt, unless a later one supersedes it."""
-    reports = await _await_responses(parts, [row.number], 0.0)
-    stored = parse_status(reports[0]) if reports else None
-    # The stored response to a corrupt message cannot be compared with the ledger.
-    is_corrupt = not await asyncio.to_thread(message_store.decrypt_intact_rows, parts.vault, [row])
-    if stored is None or parts.status_from_ledger is None:
-        return reports
-    verdict = Verdict(*stored)
-    if is_corrupt or verdict.allows_later_attempt or refuses_only_message(verdict):
-        report = await parts.status_from_ledger(uetr, message_type)
-        if report is not None and (current := parse_status(report)) and current[:2] != stored[:2]:
-            return [report]
-    return reports
+async def _find_latest_attempts(parts: GatewayApiDependencies, uetr: str) -> dict[str, int]:
+    """Return the number of the last stored attempt of each outgoing payment, by message type."""
+    try:
+        ids = ids_for_uetr(uetr)
+    except Refused as error:
+        raise Refused(RejectReason.BAD_REQUEST, error.detail) from None
+    rows = await parts.database.read(message_store.find_messages, ids)
+    return {
+        message_type: rows[id_].number
+        for message_type in MESSAGE_TYPES
+        for id_ in list_attempt_ids(derive_payment_id(message_type, uetr))
+        if id_ in rows and rows[id_].state is not State.CHECKED
+    }
+
+
+async def _prefer_stored_response(
+    parts: GatewayApiDependencies, number: int | None, report: bytes
+) -> bytes:
+    """Return a message's own response if it has the report's codes, because it quotes more ids."""
+    if number is not None:
+        for _, response in (await parts.answers.load_responses([number])).get(number, ()):
+            stored, current = parse_status(response), parse_status(report)
+            if stored and current and stored[:2] == current[:2]:
+                return response
+    return report
 
 
 async def _await_responses(

@@ -11,10 +11,10 @@ from tallystick.hub.message import HubMessage
 from tallystick.network.iso20022.identifier_codes import mod_97
 from tallystick.network.iso20022.messages import NAMESPACE
 from tallystick.network.iso20022.xml_writer import (
-    code_element,
     datetime_element,
     document_element,
     parent_element,
+    reason_elements,
     text_element,
 )
 
@@ -115,7 +115,7 @@ def build_return(
         render_amount("RtrdIntrBkSttlmAmt", amount, payment.currency)
         + render_date("IntrBkSttlmDt", value_date)
         + _copy_elements(payment, InstgAgt="InstdAgt", InstdAgt="InstgAgt")
-        + parent_element("RtrRsnInf", code_element("Rsn", reason))
+        + parent_element("RtrRsnInf", reason_elements(reason))
     )
     body = f"<TxInf><RtrId>{return_id}</RtrId>{_render_original(payment, details)}</TxInf>"
     return build_message("pacs.004.001.09", "PmtRtr", render_payment_header(return_id), body)
@@ -132,7 +132,7 @@ def build_recall(payment: HubMessage, reason: str = "DUPL") -> HubMessage:
         A camt.056.
     """
     assigner, assignee = (_copy_elements(payment, Agt=tag) for tag in ("InstgAgt", "InstdAgt"))
-    details = parent_element("CxlRsnInf", code_element("Rsn", reason))
+    details = parent_element("CxlRsnInf", reason_elements(reason))
     return build_message(
         "camt.056.001.08",
         "FIToFIPmtCxlReq",
@@ -151,7 +151,7 @@ def build_recall_refusal(recall: HubMessage, reason: str = "CUST") -> HubMessage
     Returns:
         A camt.029.
     """
-    details = parent_element("CxlStsRsnInf", code_element("Rsn", reason))
+    details = parent_element("CxlStsRsnInf", reason_elements(reason))
     return build_message(
         "camt.029.001.09",
         "RsltnOfInvstgtn",
@@ -190,7 +190,7 @@ def build_offer_response(offer: HubMessage, reason: str | None = None) -> HubMes
     """
     details = (
         text_element("TxSts", "ACCP" if reason is None else "RJCT")
-        + parent_element("StsRsnInf", code_element("Rsn", reason))
+        + parent_element("StsRsnInf", reason_elements(reason))
         + _copy_elements(offer, InstgAgt="InstdAgt", InstdAgt="InstgAgt")
     )
     body = f"<TxInfAndSts>{_render_original(offer, details)}</TxInfAndSts>"

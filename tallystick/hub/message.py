@@ -7,6 +7,7 @@ from functools import cached_property
 from xml.etree.ElementTree import Element, fromstring, tostring
 
 from tallystick.network.iso20022.messages import NAMESPACE
+from tallystick.network.iso20022.xml_writer import NOT_PROVIDED
 
 
 @dataclass(frozen=True)
@@ -68,7 +69,7 @@ class HubMessage:
     @property
     def original_type(self) -> str:
         """The type of the message that this one refers to. A return has its payment's UETR."""
-        return self.find("OrgnlMsgNmId")[:8]
+        return self.find("OrgnlMsgNmId").removeprefix(NOT_PROVIDED)[:8]
 
     @property
     def uetr(self) -> str:
@@ -92,12 +93,12 @@ class HubMessage:
 
     @property
     def is_final(self) -> bool:
-        """Whether the message reports a final status. `BLCK` is not final: `RJCT` may follow."""
+        """Whether the message reports a final status. `PDNG` is never final."""
         return self.status in ("ACSC", "RJCT", "CNCL", "RJCR")
 
     @property
     def reason(self) -> str:
-        """The reason code of a rejection, return or recall."""
+        """The reason code of a rejection, return or recall, or `BLOCKED` for blocked funds."""
         return self.find("Rsn/Cd", "Rsn/Prtry", "RjctgPtyRsn")
 
     @property

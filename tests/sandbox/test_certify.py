@@ -32,6 +32,9 @@ SOURCE = EXAMPLE.read_text()
 SEND = "reports = client.send(message)"
 SEND_ONCE = f"with suppress(hub.MessageRefused):\n            {SEND}"
 ON_LOST_RESPONSE = f"try:\n            {SEND}\n        except hub.StatusUnknown:\n            "
+BLOCK_AS_REJECTION = (
+    "HubMessage(report.xml.replace('PDNG', 'RJCT')) if report.reason == 'BLOCKED' else report"
+)
 ASSUME_REJECTION = "reports = [hub.build_offer_response(message, 'MS03')]"
 IF_FINAL = 'if report.type == "pacs.002" and report.is_final:'
 BUGS = [
@@ -65,8 +68,8 @@ BUGS = [
     (
         "blocked-funds",
         IF_FINAL,
-        f"report = HubMessage(report.xml.replace('BLCK', 'RJCT'))\n    {IF_FINAL}",
-        r"after BLCK.* \+0.00 instead of -23.25",
+        f"report = {BLOCK_AS_REJECTION}\n    {IF_FINAL}",
+        r"after BLOCKED.* \+0.00 instead of -23.25",
     ),
     (
         "conflicting-duplicate",

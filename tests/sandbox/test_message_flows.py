@@ -14,6 +14,7 @@ from tallystick import hub
 from tallystick.deploy.sandbox.certify.scenarios import INSTANT_ATTEMPTS
 from tallystick.hub.samples import CREDITOR, DEBTOR, build_sample, format_message
 from tests.sandbox.sandbox_process import run_shell
+from tests.unit.network.iso20022.message_rules import list_broken_rules
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/reference/message-flows.md"
 INTRODUCTION = """\
@@ -37,6 +38,7 @@ class Recorder:
         self.blocks.append(f"## {title}")
 
     def show(self, caption, message):
+        assert list_broken_rules(message.xml) == []
         self.blocks += [wrap(f"{caption}:"), f"```xml\n{format_compactly(message)}\n```"]
         return message
 

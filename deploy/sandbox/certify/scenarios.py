@@ -97,19 +97,18 @@ class Certification:
         raise HubMistake(self.proxy.traffic.refusals[0])
 
     def wait_for_delivery(
-        self,
-        payment: HubMessage,
-        kind: str,
-        message_type: str,
-        ignored_statuses: tuple[str, ...] = ("PDNG", "BLCK"),
+        self, payment: HubMessage, kind: str, message_type: str, is_blocked: bool = False
     ) -> HubMessage:
-        """Wait until the hub acknowledges a message about a payment."""
+        """Wait until the hub acknowledges a message about a payment. PDNG counts only with
+        `is_blocked`, and only if it reports blocked funds.
+        """
         return self.wait_for(
             lambda: (
                 message
                 for message in self.proxy.traffic.acknowledged
                 if (message.kind, message.type) == (kind, message_type)
-                if message.reference == payment.reference and message.status not in ignored_statuses
+                if message.reference == payment.reference
+                if message.status != "PDNG" or (is_blocked and message.reason == "BLOCKED")
             ),
             f"fetch and acknowledge the {message_type} for {payment.reference}",
             is_delivery=True,
@@ -163,8 +162,8 @@ class Certification:
         return message
 
     def require_status(self, message: HubMessage, status: str) -> None:
-        ignored = tuple(code for code in ("PDNG", "BLCK") if code != status)
-        report = self.wait_for_delivery(message, "out", "pacs.002", ignored)
+        """Wait for a final status, or with PDNG for the report of blocked funds."""
+        report = self.wait_for_delivery(message, "out", "pacs.002", is_blocked=status == "PDNG")
         if report.status != status:
             result = f"{report.status} {report.reason} {report.find('AddtlInf')}".strip(" .")
             raise HubMistake(f"its {message.type} should get {status}, but got {result}")
@@ -252,14 +251,14 @@ def _play_blocked_funds(run: Certification) -> int:
         raise HubMistake(f"its pacs.008 names the creditor {name} instead of {creditor.name}")
     hit = staff.confirm_hit(run.sandbox.own, creditor)
     try:
-        run.require_status(payment, "BLCK")
+        run.require_status(payment, "PDNG")
         change = run.read_balance_change()
     finally:
         staff.release_funds(run.sandbox.own, hit, run.amount)
     run.require_status(payment, "RJCT")
     if change != -run.amount:
         raise HubMistake(
-            f"after BLCK, the balance had changed by {change:+.2f} instead of {-run.amount:+.2f}"
+            f"after BLOCKED, the balance had changed by {change:+.2f} instead of {-run.amount:+.2f}"
         )
     return 0
 
@@ -295,7 +294,10 @@ SCENARIOS: Final[dict[str, tuple[Callable[[Certification], int | Decimal], str]]
         partial(_play_offer, creditor=UNKNOWN_CUSTOMER),
         "Refuse an offer for an unknown account.",
     ),
-    "blocked-funds": (_play_blocked_funds, "After BLCK, keep the debit until RJCT follows."),
+    "blocked-funds": (
+        _play_blocked_funds,
+        "After PDNG BLOCKED, keep the debit until RJCT follows.",
+    ),
     "conflicting-duplicate": (
         partial(_play_payment, fault="send conflict"),
         "After an admi.002, do not refund or pay again.",

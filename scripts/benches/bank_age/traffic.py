@@ -44,7 +44,7 @@ RETRY_S = 0.25
 REQUESTS_MAX = 200
 """Concurrent requests for ordinary payments."""
 _UETR = re.compile(rb"UETR>([0-9a-f-]{36})<")
-_FINAL_STATUS = re.compile(rb"<TxSts>(ACSC|RJCT|BLCK)<")
+_FINAL_STATUS = re.compile(rb"<TxSts>(ACSC|RJCT)<|<Prtry>BLOCKED<")
 _PAGINATION = re.compile(rb"<PgNb>(\d+)</PgNb>\s*<LastPgInd>(\w+)<")
 
 

@@ -24,5 +24,5 @@ def build_corruption_notice(
     )
     if (payment_id := parse_uetr_id(row.key)) is None:
         return build_rejection_file(writer, "", "NARR", text, None, now, message_id, None)
-    request = build_status_request(payment_id.uetr, now)
+    request = build_status_request(payment_id.uetr, now, row.name)
     return build_payment_status_report(writer, request, 1, PENDING, None, text, now, message_id)

@@ -16,6 +16,8 @@ from tallystick.services.iso.messages.payment_status import (
     BLOCKED,
     DUPLICATE_UETR,
     PENDING,
+    REJECTED,
+    SETTLED,
     Verdict,
 )
 from tallystick.services.iso.messages.status_requests import build_status_request
@@ -46,7 +48,7 @@ class StatusDocuments:
         if refuses_only_message(verdict):
             return self._build_refusal(message, verdict, now, message_id)
         uetr = parsed.uetr if message.order and (parsed := parse_uetr_id(key)) else None
-        status = status_writer.Status(verdict.status, verdict.reason, verdict.text)
+        status = verdict.to_status()
         # Hubs forward a pain.002 to the customer, who must not learn of a block.
         if self._should_use_pain_002(message) and verdict.status != BLOCKED:
             return status_writer.build_order_status_report(
@@ -78,9 +80,9 @@ class StatusDocuments:
         return name == PAIN_001_2009 or (self.prefers_pain_002 and name.startswith("pain.001"))
 
     def conceal_block(self, report: bytes, uetr: str, now: datetime) -> bytes:
-        """Return a report for a reader other than the hub, to whom BLCK and PDNG look the same."""
+        """Return a report for a reader other than the hub, to whom interim statuses look alike."""
         status = status_writer.parse_status(report)
-        if status is None or status.status not in (BLOCKED, PENDING):
+        if status is None or status.status in (SETTLED, REJECTED):
             return report
         request = build_status_request(uetr, now)
         message_id = response_message_id(uetr.encode(), PENDING)

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from tallystick.network.iso20022.values import AskedPayment, Original, PaymentIds
+from tallystick.network.iso20022.values import AskedPayment, PaymentIds
 from tallystick.network.proofs.uetr_ids import UetrId, parse_uetr_id
 from tallystick.network.wire.errors import Refused
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
@@ -61,10 +61,6 @@ class RequestedStatuses:
     offers: OfferStatuses
     refunds: RefundStatuses
 
-    async def find_payment(self, original: Original) -> FoundPayment | None:
-        """Return an outgoing payment, with the status to report for it."""
-        return await self.refunds.find(original)
-
     async def find(self, requests: Sequence[AskedPayment]) -> dict[AskedPayment, RequestedStatus]:
         """Return the answer for each of any number of payments."""
         statuses = dict.fromkeys(requests, RequestedStatus(_NOT_A_PAYMENT))
@@ -99,7 +95,7 @@ class RequestedStatuses:
     async def _find_sent(self, request: AskedPayment) -> FoundPayment | None:
         original = request.original
         try:
-            payment = await self.find_payment(original) if get_ledger_uetr(original) else None
+            payment = await self.refunds.find(original) if get_ledger_uetr(original) else None
             is_identified = original.ids.uetr or (payment and payment.key)
             if is_identified or self.received.names_other_sender(request):
                 return payment
@@ -117,7 +113,7 @@ class RequestedStatuses:
         if not isinstance(id_, UetrId):
             return FoundPayment(b"", id_, None) if id_ else None
         ids = PaymentIds(None, None, None, id_.uetr)
-        payment = await self.find_payment(
+        payment = await self.refunds.find(
             replace(request.original, ids=ids, message_name=id_.message_type)
         )
         if payment and payment.row and not payment.verdict.has_failed:

@@ -3,13 +3,13 @@
 Every payment is looked up on the ledger, whatever the store says about it. A recalled payment
 that is held, queued, awaiting approval or otherwise not on the ledger is cancelled there
 (`refusal_markers`). If it has settled, the recall is forwarded to the payee's bank, and is answered
-finally when all funds are back or that bank declines (`recall_responses`). Otherwise it waits
+finally when that bank returns the funds or declines (`recall_responses`). Otherwise it waits
 for the payment's outcome.
 """
 
 import asyncio
 from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
 from hashlib import sha256
@@ -17,7 +17,7 @@ from typing import Final, NamedTuple, Protocol
 
 import structlog
 
-from tallystick.common.errors import OperationalError, fail_invariant, require_present
+from tallystick.common.errors import OperationalError, require_present
 from tallystick.network.iso20022.business_day_writer import build_business_day_file
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
@@ -35,6 +35,7 @@ from tallystick.network.iso20022.values import (
 from tallystick.network.proofs.uetr_ids import derive_payment_id, next_attempt_id, parse_uetr_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import format_amount
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.iso.delivery.received_offers import ReceivedOffers
 from tallystick.services.iso.delivery.responses import Reply
 from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundNotice
@@ -46,7 +47,7 @@ from tallystick.services.iso.inquiries.recall_responses import (
     find_recall_refusal,
     format_refusal_text,
 )
-from tallystick.services.iso.inquiries.requested_statuses import RequestedStatuses
+from tallystick.services.iso.inquiries.requested_statuses import UNKNOWN, RequestedStatuses
 from tallystick.services.iso.inquiries.returned_amounts import find_returned_amount
 from tallystick.services.iso.inquiries.status_reports import (
     build_status_replies,
@@ -372,7 +373,9 @@ class InquiryHandler:
         key: bytes,
         recalled: RecalledPayment,
     ) -> Resolution:
-        """Resolve the recall of a settled payment. It is CNCL only if all the money is back."""
+        """Resolve the recall of a settled payment. It is CNCL only if all the money is back, apart
+        from a fee that the answering return states.
+        """
         books = self.reporter.books
         payments = []
         for account in self.account, *self.ledger.before.former_accounts:
@@ -390,6 +393,8 @@ class InquiryHandler:
         text = f"{returned_amount} of {original_amount} {payment.asset} was returned."
         if returned.total_minor >= payment.amount_minor:
             return Resolution("CNCL", None, text)
+        if returned.total_minor + returned.fee_minor >= payment.amount_minor:
+            return Resolution("CNCL", None, f"{text} The rest is the fee that the return states.")
         if returned.answers_recall:
             return Resolution(DECLINED, "NARR", f"{text} The payee's bank has kept the rest.")
         resolution = await forward(payment.payee_bank)
@@ -460,23 +465,23 @@ class InquiryHandler:
         database = self.reporter.books.database
         return bool(await database.read(existing_keys, [Key(Side.SENT, bank, key)]))
 
-    async def build_status_report(self, uetr: str, message_type: str | None) -> bytes | None:
-        """Return a status report (pacs.002) for the payment with this UETR, or None if there is no
-        such payment.
+    async def build_status_report(
+        self, uetr: str, message_type: str | None, sender: str | None = None
+    ) -> bytes | None:
+        """Return the answer to a pacs.028 with these values, or None if the payment is unknown.
 
-        The payment is found on the ledger even if the gateway's database lacks it. `uetr` must be
-        valid. `message_type` distinguishes a payment from its cover and its return.
+        Raises:
+            Refused: A value is invalid.
         """
         now = datetime.fromtimestamp(self.ledger.wallet.now_ms() / 1_000, UTC)
-        message = build_status_request(uetr, now)
+        message = build_status_request(uetr, now, message_type, sender)
         if not isinstance(message.content, StatusRequest):
-            fail_invariant("the gateway's own status request is invalid")
-        original = message.content.payments[0].original
-        payment = await self.statuses.find_payment(replace(original, message_name=message_type))
-        if payment is None:
+            raise Refused(RejectReason.BAD_REQUEST, str(message.faults[0]))
+        ((verdict, _),) = (await self.statuses.find(message.content.payments)).values()
+        if verdict == UNKNOWN:
             return None
-        verdict = payment.verdict
-        message_id = response_message_id(payment.key, f"ledger {verdict.status}")
+        subject = f"{uetr} {message_type} {sender}".encode()
+        message_id = response_message_id(subject, f"{verdict.status} {verdict.reason}")
         return write_status_report(self.responder, message, 1, verdict, now, message_id)
 
 

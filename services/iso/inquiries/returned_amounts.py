@@ -1,8 +1,12 @@
 """Finds how much of a recalled payment is back, and whether the payee's bank keeps the rest."""
 
 from typing import Final, NamedTuple
+from xml.etree.ElementTree import fromstring
 
+from tallystick.network.iso20022.amounts import parse_amount
+from tallystick.network.iso20022.field_formats import FORMATS
 from tallystick.network.iso20022.values import Return
+from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.proofs.uetr_ids import derive_return_ids
 from tallystick.services.database.queries.current_payments import find_reversals
 from tallystick.services.database.queries.payments import get_payment
@@ -22,6 +26,8 @@ class ReturnedAmount(NamedTuple):
     total_minor: int
     """The return and the payee's refunds together."""
     answers_recall: bool
+    fee_minor: int
+    """The charges that the return states, if it answers the recall."""
 
 
 def find_returned_amount(
@@ -44,11 +50,20 @@ def find_returned_amount(
     ]
     rows = fetch_rows(snapshot.connection, keys).values()
     newer_rows = [row for row in rows if row.acknowledgement.taken_ms >= recalled_ms]
-    codes = {
-        reason.code
+    answers = [
+        message
         for _, message in filter(None, decrypt_payments(vault, newer_rows))
         if isinstance(message.content, Return)
-        for reason in message.content.reasons
-    }
+        and any(reason.code == FOLLOWING_RECALL for reason in message.content.reasons)
+    ]
     total_minor = sum(reversal.amount_minor for reversal in reversals)
-    return ReturnedAmount(total_minor, FOLLOWING_RECALL in codes)
+    fee_minor = sum(_sum_charges(message.canonical, payment.asset) for message in answers)
+    return ReturnedAmount(total_minor, bool(answers), fee_minor)
+
+
+def _sum_charges(canonical: bytes, currency: str) -> int:
+    """Return the charges that a return states in this currency, in minor units."""
+    document = fromstring(canonical)  # noqa: S314  # canonical XML has no DTD
+    charges = document.iterfind(f"*/{{*}}TxInf/{{*}}ChrgsInf/{{*}}Amt[@Ccy='{currency}']")
+    amounts = (parse_amount(charge.text or "", currency, FORMATS["amount"]) for charge in charges)
+    return sum(amount.minor for amount in amounts if isinstance(amount, Amount))

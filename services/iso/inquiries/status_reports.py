@@ -55,13 +55,12 @@ def write_status_report(
     uetr: str | None = None,
 ) -> bytes:
     """Return the pacs.002 for the payment at this position in a status request."""
-    status = verdict.status, verdict.reason, verdict.text
     settled, entry = verdict.settlement_time, verdict.entry
     return build_payment_status_report(
         responder,
         request,
         position,
-        *status,
+        *verdict.to_status(),
         now,
         message_id,
         settled=settled,

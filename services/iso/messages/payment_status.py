@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Final
 
+from tallystick.network.iso20022.status_writer import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.core.bank_changes import BankDecline
 
@@ -14,7 +15,9 @@ SETTLED: Final = "ACSC"
 REJECTED: Final = "RJCT"
 PENDING: Final = "PDNG"
 BLOCKED: Final = "BLCK"
-"""The payment has failed, and its funds must not be refunded (`status.refunds`)."""
+"""The payment has failed, and its funds must not be refunded (`status.refunds`). This code is only
+stored, because in ISO 20022 it denotes a payment that has settled. See `Verdict.to_status`.
+"""
 
 DUPLICATE_UETR: Final = "AM05"
 """Duplication: an earlier message had the same UETR but different content."""
@@ -58,6 +61,14 @@ class Verdict:
     """The BIC or name of the payee's bank, if it has openly refused the payment."""
     is_from_marker: bool = field(default=False, compare=False)
     """A marker has the id, so the ledger has neither ordered this attempt nor blocked its funds."""
+
+    def to_status(self) -> Status:
+        """Return what the hub is told. Any hub keeps the debit after PDNG, as a block requires."""
+        if self.status == BLOCKED:
+            return Status(
+                PENDING, "BLOCKED", "The payment has failed. Its funds must stay blocked."
+            )
+        return Status(self.status, self.reason, self.text)
 
     @property
     def is_final(self) -> bool:

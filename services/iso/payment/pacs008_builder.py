@@ -105,7 +105,7 @@ def build_pacs008(
         *elements["PmtTpInf"],
         f'<IntrBkSttlmAmt Ccy="{currency}">{amount}</IntrBkSttlmAmt>',
         text_element("IntrBkSttlmDt", _settlement_date(order, received_at)),
-        *elements.get("ChrgBr", ["<ChrgBr>SLEV</ChrgBr>"]),
+        _build_charges(elements, writer, currency, amount),
         agent_element("InstgAgt", writer.agent),
         agent_element("InstdAgt", instructed) or _replace_tag(elements["CdtrAgt"][0], "InstdAgt"),
         *("".join(elements.get(tag, [])) for tag in _COPIED_ELEMENTS),
@@ -117,6 +117,16 @@ def build_pacs008(
             "FF01", f"The order cannot be converted to a valid pacs.008: {message.faults[0]}"
         )
     return message
+
+
+def _build_charges(elements: Elements, writer: RespondingBank, currency: str, amount: str) -> str:
+    """Return who bears the charges. With CRED, a pacs.008 must also state what was deducted."""
+    (bearer,) = elements.get("ChrgBr", ["<ChrgBr>SLEV</ChrgBr>"])
+    if bearer != "<ChrgBr>CRED</ChrgBr>":
+        return bearer
+    no_charge = f'<Amt Ccy="{currency}">0</Amt>', agent_element("Agt", writer.agent)
+    instructed = f'<InstdAmt Ccy="{currency}">{amount}</InstdAmt>'
+    return instructed + bearer + parent_element("ChrgsInf", *no_charge)
 
 
 def _settlement_date(order: Message, received_at: datetime) -> str:

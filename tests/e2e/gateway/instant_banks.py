@@ -6,12 +6,16 @@ import uuid
 from collections import defaultdict
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
+from urllib.parse import urlencode
 
 from localnet.gateway import BICS
 from localnet.waiting import wait_until_async
 from tallystick.common.clock import unix_ms
 from tallystick.services.iso.config import load_config
+from tallystick.services.iso.messages.status_requests import build_status_request
 from tallystick.services.iso.service import open_gateway
+from tests.unit.network.iso20022.message_rules import list_broken_rules
+from tests.unit.network.iso20022.status_samples import NOW
 from tests.unit.services.iso.instant_samples import build_answer, build_instant, summarize
 
 LEAD_MS = 60_000
@@ -51,6 +55,7 @@ class Bank:
             for file in list(self.local.place(kind).glob("*.xml")):
                 text = file.read_text()
                 file.unlink()
+                assert list_broken_rules(text) == []
                 uetr = find_uetr(text)
                 self.heard[kind, uetr].append(summarize(text))
                 if (kind, summarize(text)) == ("offers", "offer") and self.answers[uetr]:
@@ -88,6 +93,21 @@ class Bank:
             await wait_until_async(lambda: payee.heard["received", uetr])
         assert len(payee.heard["received", uetr]) == (other == "ACSC")
         return status, other
+
+    async def ask_both_ways(self, uetr, query):
+        """Return the status route's HTTP code and status, and the status for the same pacs.028."""
+        request = build_status_request(uetr, NOW, query.get("type"), query.get("sender"))
+        body = request.canonical.replace(b"NOTPROVIDED", uuid.uuid4().hex.encode(), 1)
+        path = "/v1/iso20022"
+        code, report = await asyncio.to_thread(
+            self.local.call, "GET", f"{path}/{uetr}?{urlencode(query)}"
+        )
+
+        async def fetch_answer():
+            _, answer = await asyncio.to_thread(self.local.call, "POST", path, body)
+            return b"<TxSts>" in answer and summarize(answer.decode())
+
+        return code, summarize(report.decode()), await wait_until_async(fetch_answer)
 
 
 def find_uetr(text):

@@ -25,6 +25,7 @@ from tallystick.services.iso.commands import open_gateway_admin
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.instance import RunningGateway
 from tallystick.services.iso.interbank.envelope import MessageAcknowledgement
+from tallystick.services.iso.messages.payment_status import BLOCKED
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.screening import block_coverage
 from tallystick.services.iso.service import open_gateway
@@ -33,6 +34,7 @@ from tallystick.services.iso.store.interbank_store import Key, Row, Side, State
 from tallystick.services.runtime.books_config import load_config as load_books_config
 from tallystick.testing import RunningNetwork
 from tests.e2e.gateway.gateway_network import GatewayNetwork
+from tests.unit.network.iso20022.message_rules import list_broken_rules
 from tests.unit.network.iso20022.samples import UETR, agent_xml, sample_document
 
 PAYEE_IBAN = "FR1420041010050500013M02606"
@@ -68,7 +70,7 @@ class GatewayDriver:
 
     async def process_messages(self) -> list[str]:
         """Process each open message once, then consume the new responses and return their statuses
-        and reasons.
+        and reasons. Blocked funds have the code under which the gateway stores them.
         """
         rows = await self.database.read(message_store.read_due_messages, unix_ms() + 3_600_000, 500)
         await self.gateway.worker._dispatch_messages(rows)
@@ -77,7 +79,9 @@ class GatewayDriver:
         for file in self.out_folder.glob("*.xml"):
             file.unlink()
         codes = r"<(?:TxSts|Conf|Rsn><Cd|Rsn><Prtry|RjctgPtyRsn(?=>AM05|>AG03))>(\w+)<"
-        return sorted(" ".join(re.findall(codes, response)) for response in self.responses)
+        assert [name for text in self.responses for name in list_broken_rules(text)] == []
+        statuses = (" ".join(re.findall(codes, response)) for response in self.responses)
+        return sorted(status.replace("PDNG BLOCKED", BLOCKED) for status in statuses)
 
     async def resolve(self, uetr: str, is_paid: bool) -> list[str]:
         """Resolve a message as an operator, and return the statuses that follow."""

@@ -10,6 +10,7 @@ from sqlalchemy import select
 
 from localnet.waiting import wait_until_async
 from tallystick.common.clock import unix_ms
+from tallystick.network.iso20022.status_writer import parse_status
 from tallystick.network.proofs.uetr_ids import derive_attempt_id, derive_payment_id
 from tallystick.network.wire.errors import Refused
 from tallystick.services.compliance.restores.reopening import reopen_decisions
@@ -143,10 +144,11 @@ async def test_confirmed_hit_gives_blck_until_officers_release_it(net, new_gatew
         assert await hub.answers(payment) + await hub.screen() == ["PDNG"]
         assert await hub.decide(confirm_hit) == ["BLCK"]
         (blocked,) = hub.responses
-        assert "StsRsnInf" not in blocked
+        assert "<TxSts>PDNG<" in blocked
+        assert re.findall("<Rsn>(.*?)</Rsn>", blocked) == ["<Prtry>BLOCKED</Prtry>"]
         assert await hub.database.read(read_backlog) == (0, None)
         assert [await call(body=payment), await call(uetr)] == [blocked] * 2
-        assert "<TxSts>PDNG<" in await call(uetr, token=reader)
+        assert parse_status((await call(uetr, token=reader)).encode()) == ("PDNG", None, None)
         assert await hub.answers(payment_on(uetr, 0)) == ["AM05"]
         assert await hub.answers(about(uetr, STATUS), about(uetr, RECALL)) == ["BLCK", "CNCL"]
         assert await hub.process_messages() == []
@@ -210,7 +212,7 @@ async def test_stored_rejection_of_an_earlier_release_is_not_repeated_after_a_hi
             assert await hub.answers(payment) == ["RJCT RC04"]
             assert await hub.screen() + await hub.decide(confirm_hit) == []
     async with run_bank(folder) as hub, serve(hub, net.gateways["bank-a"].hub_token) as call:
-        assert "<TxSts>BLCK<" in await call(body=payment)
+        assert "<Prtry>BLOCKED<" in await call(body=payment)
 
 
 async def test_duplicate_does_not_unblock_a_payment_whose_message_is_lost(

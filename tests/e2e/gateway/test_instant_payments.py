@@ -7,6 +7,7 @@ from contextlib import ExitStack
 import pytest
 from typer.testing import CliRunner
 
+from localnet.gateway import BICS
 from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.__main__ import app
 from tallystick.common.clock import unix_ms
@@ -94,6 +95,46 @@ def check_proofs(net, file, accepted, refused):
         None,
     ]
     assert [prove(payer, text, "--rejection") for text in (refused, accepted)] == ["rejected", None]
+
+
+async def test_bank_without_instant_payments_rejects_them_and_repeats_an_earlier_status(net, banks):
+    a, b = banks
+    async with b.run():
+        async with a.run():
+            assert await a.pay(b, earlier := a.build(b)) == SETTLED
+            fednow = a.build(b, **{"<Cd>INST</Cd>": "<Prtry>FDNA</Prtry>"})
+            assert await a.pay(b, fednow) == ("RJCT FF05", None)
+        before = await fetch_payee_balance(net)
+        a.heard.clear()
+        async with a.run(instant=False):
+            assert await a.pay(b, a.build(b)) == ("RJCT DNOR", None)
+            assert await a.pay(b, earlier) == SETTLED
+    assert await fetch_payee_balance(net) == before
+
+
+async def test_status_route_agrees_with_a_status_request_at_both_banks(banks):
+    a, b = banks
+    async with a.run(), b.run():
+        settled, refused, ordinary = a.build(b), a.build(b), a.build(b, **{INSTANT: ""})
+        assert await a.pay(b, settled) == SETTLED
+        assert await a.pay(b, refused, "RJCT AC04") == ("RJCT AC04", "RJCT AC04")
+        assert await a.pay(b, ordinary) == ("ACSC", None)
+        await wait_until_async(lambda: b.heard["received", find_uetr(ordinary)])
+        sender = BICS[a.local.bank]
+        for text, status in (settled, "ACSC"), (refused, "RJCT AC04"), (ordinary, "ACSC"):
+            cases = [
+                (a, {}, status),
+                (a, {"sender": sender, "type": "pacs.008"}, status),
+                (b, {"sender": sender}, status),
+                (b, {}, "PDNG"),  # it could mean a payment or return that this bank has sent
+            ]
+            for bank, query, expected in cases:
+                assert await bank.ask_both_ways(find_uetr(text), query) == (200, expected, expected)
+        code, _, status = await b.ask_both_ways(find_uetr(settled), {"type": "pacs.004"})
+        assert (code, status) == (404, "PDNG")
+        for query in "sender=bank", "sender=%3C", "type=camt.056":
+            path = f"/v1/iso20022/{find_uetr(settled)}?{query}"
+            assert (await asyncio.to_thread(b.local.call, "GET", path))[0] == 400
 
 
 async def test_large_file_delays_no_instant_payment(banks, monkeypatch):

@@ -12,6 +12,7 @@ from tallystick.__main__ import app
 from tallystick.hub.builders import build_message
 from tallystick.hub.samples import CREDITOR, DEBTOR, SAMPLE_TYPES
 from tests.unit.hub.message_validator import MessageValidator
+from tests.unit.network.iso20022.message_rules import list_broken_rules
 from tests.unit.network.iso20022.samples import (
     UETR,
     parse_single_message,
@@ -22,7 +23,7 @@ from tests.unit.network.iso20022.samples import (
 
 REJECTED = 200, sample_document("pacs.002.001.10").encode()
 PENDING = 200, REJECTED[1].replace(b"RJCT", b"PDNG")
-BLOCKED = 200, REJECTED[1].replace(b"RJCT", b"BLCK")
+BLOCKED = 200, REJECTED[1].replace(b"RJCT", b"PDNG")
 CONFLICT = (
     200,
     build_message("admi.002.001.01", "Rsn", "<RjctgPtyRsn>AM05</RjctgPtyRsn>").xml.encode(),
@@ -38,7 +39,7 @@ def test_sample_is_valid(arguments):
     xml = run_sample(*arguments.split()).stdout
     message = parse_single_message(xml)
     if arguments != "camt.018":  # neither validator has its schema
-        assert MessageValidator().find_errors(xml.encode()) == []
+        assert MessageValidator().find_errors(xml.encode()) + list_broken_rules(xml) == []
     assert (message.name[:8], message.faults) == (arguments[:8], ())
 
 

@@ -8,6 +8,7 @@ from lxml import etree
 
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import NAMESPACE
+from tests.unit.network.iso20022.message_rules import list_broken_rules
 
 NOW = datetime(2026, 12, 24, 10, 30, tzinfo=UTC)
 WRITER = RespondingBank("BANKFRPP", None, None, "Banque & Fils")
@@ -16,8 +17,8 @@ ROUTING_NUMBER_WRITER = RespondingBank(None, "USABA", "021000021", None)
 
 @pytest.fixture(scope="module")
 def validate_xml(shared_vectors: Path):
-    """Return a function that validates a file against the published schemas and returns its
-    parts.
+    """Return a function that validates a file against the published schemas and message rules, and
+    returns its parts.
     """
     folder = shared_vectors / "iso20022" / "xsd"
     if not folder.is_dir():
@@ -25,6 +26,7 @@ def validate_xml(shared_vectors: Path):
     schemas: dict[str, etree.XMLSchema] = {}
 
     def validate(content: bytes) -> dict[str, etree._Element]:
+        assert list_broken_rules(content) == []
         root = etree.fromstring(content)
         parts = {}
         for part in [root] if root.tag.endswith("}Document") else list(root):

@@ -33,4 +33,4 @@ def build_investigation(uetr, time_ms, debtor="BANKDEFF", creditor="BANKFRPP"):
 
 def summarize(document):
     """Return a status with its reason code, or `offer` for a payment."""
-    return " ".join(re.findall(r"<(?:TxSts|Conf|Rsn><Cd)>(\w+)<", document)) or "offer"
+    return " ".join(re.findall(r"<(?:TxSts|Conf|Rsn><Cd|Rsn><Prtry)>(\w+)<", document)) or "offer"

@@ -6,6 +6,7 @@ from typer.testing import CliRunner
 from tallystick.__main__ import app
 from tallystick.network.iso20022 import status_writer
 from tallystick.services.iso import config, http_client
+from tallystick.services.iso.messages.payment_status import BLOCKED, Verdict
 from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
 from tests.unit.network.iso20022.status_samples import NOW, WRITER
 
@@ -14,13 +15,22 @@ def build_response(code: str) -> str:
     if code in ("AM05", "AG03"):
         refusal = WRITER, "M-1", code, "Request the status.", UETR, NOW, "A-1", None
         return status_writer.build_rejection_file(*refusal).decode()
-    report = WRITER, parse_single_message(sample_document()), 1, code, None, None, NOW, "A-1"
+    status = Verdict(BLOCKED).to_status() if code == "blocked" else (code, None, None)
+    report = WRITER, parse_single_message(sample_document()), 1, *status, NOW, "A-1"
     return status_writer.build_payment_status_report(*report).decode()
 
 
 @pytest.mark.parametrize(
     ("codes", "exit_code"),
-    [("ACSC", 0), ("RJCT", 1), ("AM05", 1), ("ACSC AG03", 1), ("PDNG", 3), ("ACSC BLCK", 3)],
+    [
+        ("ACSC", 0),
+        ("RJCT", 1),
+        ("AM05", 1),
+        ("ACSC AG03", 1),
+        ("PDNG", 3),
+        ("ACSC blocked", 3),
+        ("ACSC BLCK", 3),
+    ],  # release 0.6.0 stored BLCK
 )
 def test_exit_code_follows_the_responses(monkeypatch, codes, exit_code):
     response = "".join(map(build_response, codes.split()))

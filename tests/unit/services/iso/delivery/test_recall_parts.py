@@ -22,7 +22,12 @@ from tallystick.services.iso.messages.recall_parts import split_recall
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.stored_messages import encrypt_messages
 from tests.books.ledgers import ALDER, BIRCH
-from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
+from tests.unit.network.iso20022.samples import (
+    UETR,
+    agent_xml,
+    parse_single_message,
+    sample_document,
+)
 from tests.unit.services.iso.delivery.gateways import (
     make_outbound_payment,
     open_gateways,
@@ -94,19 +99,29 @@ def test_each_part_has_one_unchanged_payment_its_own_id_and_no_totals(separator)
 
 
 @pytest.mark.parametrize(
-    ("reason", "is_after_recall", "refund_minor", "status"),
+    ("reason", "is_after_recall", "refund_minor", "fees", "status"),
     [
-        ("FOCR", False, 1249_74, "PDCR"),
-        ("MD06", True, 1, "PDCR"),
-        ("MD06", False, 1249_75, "CNCL"),
-        ("FOCR", True, 1, "RJCR"),
+        ("FOCR", False, 1249_74, [], "PDCR"),
+        ("MD06", True, 1, [], "PDCR"),
+        ("MD06", False, 1249_75, [], "CNCL"),
+        ("FOCR", True, 1, [], "RJCR"),
+        ("FOCR", True, 1, ["1249.74 EUR"], "CNCL"),
+        ("FOCR", True, 1, ["1249 EUR", "0.74 EUR"], "CNCL"),
+        ("FOCR", True, 1, ["1249.73 EUR"], "RJCR"),
+        ("FOCR", True, 1, ["1249.74 USD"], "RJCR"),
+        ("MD06", True, 1, ["1249.74 EUR"], "PDCR"),
     ],
 )
-async def test_recall_after_a_partial_return_is_cancelled_only_if_all_is_back(
-    fake_ledger, tmp_path, reason, is_after_recall, refund_minor, status
+async def test_recall_after_a_partial_return_is_cancelled_only_if_the_rest_is_back_or_a_fee(
+    fake_ledger, tmp_path, reason, is_after_recall, refund_minor, fees, status
 ):
     accounts = [fake_ledger.get_root_holder(bank) for bank in (BIRCH, ALDER)]
-    message = sample_message("pacs.004.001.09", **{"1250.75": "1.00", "AC04": reason})
+    charges = "".join(
+        f'<ChrgsInf><Amt Ccy="{currency}">{amount}</Amt>{agent_xml("Agt", "BANKFRPP")}</ChrgsInf>'
+        for amount, currency in map(str.split, fees)
+    )
+    changes = {"1250.75": "1.00", "AC04": reason, "<InstgAgt>": f"{charges}<InstgAgt>"}
+    message = sample_message("pacs.004.001.09", **changes)
     recall, return_id = sample_message("camt.056.001.08"), derive_message_key(message)
     async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
         id_ = await pay(fake_ledger, alder, birch, UETR)

@@ -23,6 +23,7 @@ from tests.books.statement_scenario import (
     list_closed_days,
     to_local_date,
 )
+from tests.unit.network.iso20022.message_rules import list_broken_rules
 from tests.unit.network.iso20022.samples import IBAN, UETR, parse_single_message, sample_document
 from tests.unit.services.iso.statements import ZONE, fetch_pages
 
@@ -150,6 +151,7 @@ def test_reports_match_published_schemas(
                 entries_max=4,
             ):
                 assert schema.validate(page.root), schema.error_log
+                assert list_broken_rules(etree.tostring(page.root)) == []
                 entry_count += len(page.moved)
     assert entry_count > 20
 

@@ -30,6 +30,7 @@ from tallystick.services.iso.store import outbox_store
 from tests.books.ledgers import ALDER, FakeLedger
 from tests.books.populated_books import PopulatedBooks
 from tests.books.statement_scenario import build_statement_scenario, list_closed_days
+from tests.unit.network.iso20022.message_rules import list_broken_rules
 from tests.unit.services.iso.statements import open_notifier, write_notifications
 
 START_POSITION = LedgerPosition(0, 0)
@@ -195,6 +196,7 @@ def test_each_bank_entry_gets_one_notification(
     ]
     assert notified == Counter((account.hex(), asset, minor) for _, account, asset, minor in booked)
     assert len(files) > 30
+    assert [name for file in files for name in list_broken_rules(file.read_bytes())] == []
 
     folder = shared_vectors / "iso20022" / "xsd"
     if not folder.is_dir():

@@ -27,7 +27,7 @@ record Bookkeeper(Database db) {
     enqueue("pacs.008", uetr, Messages.buildPayment(uetr, debtor, creditor, amount), iban, cents);
   }
 
-  /** Records the first final status, and refunds only RJCT. PDNG and BLCK are not final. */
+  /** Records the first final status, and refunds only RJCT. PDNG is never final. */
   void handleStatus(MxPacs00200110 report) throws SQLException {
     var query = "SELECT rowid, * FROM outgoing WHERE type = ? AND reference = ? AND status IS NULL";
     for (var entry : report.getFIToFIPmtStsRpt().getTxInfAndSts()) {
