@@ -78,11 +78,12 @@ class HttpsHub:
         """Get the status of a payment or return, and return whether the gateway has stored it."""
         message_type = order.message_type[:8]
         body = self._request("GET", f"/{order.uetr}?type={message_type}")
+        events = list(read_events(self.bic, "", body)) if body else []
         # A PDNG that quotes no message can also mean that the gateway cannot search now.
-        if not body or (b"<TxSts>PDNG<" in body and b"<OrgnlMsgId>NOTPROVIDED<" in body):
+        if not body or (events[0].code == "PDNG" and b"<OrgnlMsgId>NOTPROVIDED<" in body):
             return False
-        for event in read_events(self.bic, "", body):
-            self._on_event(event)
+        for event in events:
+            self._on_event(event._replace(about=event.about or message_type))
         return True
 
     def consume_outbox(self) -> None:
