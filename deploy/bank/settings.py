@@ -44,7 +44,7 @@ NAME_LENGTH_MAX: Final = 70
 REMOVAL_ALLOWANCE_MAX: Final = 100
 
 _CONTROLS: Final = {
-    "safe_refunds": "every RJCT allows a refund, and your payment hub must handle BLCK",
+    "safe_refunds": "every RJCT allows a refund, and your payment hub must handle blocked funds",
     "four_eyes": (
         "only the gateway and the `payers` pay alone, and rule changes and screening decisions need "
         "a second person"

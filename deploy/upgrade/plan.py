@@ -32,11 +32,32 @@ HUB_CHANGES: Final = (
     SWITCH_EFFECTS["directory"],
     (
         "After a sanctions hit is cleared, RJCT waits until reviewers have released the payment's "
-        "blocked amount. Until then, the payment keeps PDNG or BLCK."
+        "blocked amount. Until then, the payment stays PDNG."
     ),
     (
         "A pacs.004 for a credit that the hub has not received gets an admi.002, and its file is not "
         "stored. It got PDNG before. The hub must send it again once it has the credit."
+    ),
+    (
+        "Blocked funds get PDNG with the proprietary reason BLOCKED instead of BLCK, which in ISO "
+        "20022 means a settled payment. Only a resend repeats a BLCK that is already stored."
+    ),
+    (
+        "A pacs.008 with INST gets RJCT DNOR unless `instant` is on. FDNA, and INST in a pacs.009, "
+        "get RJCT FF05. For an ordinary payment, the hub must omit these codes."
+    ),
+    (
+        "An instant pacs.002 names the original message only in OrgnlGrpInfAndSts. A pacs.002 has "
+        "NOTPROVIDED there or in OrgnlGrpInf if the request named no message."
+    ),
+    "The pacs.008 of another bank's order with ChrgBr CRED has InstdAmt, and a charge of zero.",
+    (
+        "A recall gets CNCL instead of RJCR if its FOCR return states the missing amount as a fee. "
+        "The hub must book the amount of the pacs.004."
+    ),
+    (
+        "GET /v1/iso20022/{uetr} answers like a pacs.028. It gives PDNG instead of 404 if only an "
+        "incoming payment has the UETR, or if the books cannot show that the payment is unknown."
     ),
 )
 """What this release changes for every payment hub. The changelog has the same table."""

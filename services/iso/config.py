@@ -155,11 +155,12 @@ class IsoConfig:
     """
     instant: bool = False
     """Whether a pacs.008 with the local instrument `INST` is an instant payment, and other banks
-    may offer such payments. The payment hub must answer each offer within seconds.
+    may offer such payments. The payment hub must answer each offer within seconds. Otherwise
+    the gateway rejects them.
     """
     safe_refunds: bool = False
-    """Must be true. It confirms that your hub handles `BLCK`, an admi.002 for a payment and the
-    outbox kind `credited`.
+    """Must be true. It confirms that your hub handles blocked funds, an admi.002 for a payment and
+    the outbox kind `credited`.
     """
     fund_customer_returns: bool = False
     """Whether the bank pays its hub's return of a payment to a customer's ledger account, although

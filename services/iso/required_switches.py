@@ -10,7 +10,7 @@ from typing import Final
 SWITCH_EFFECTS: Final[Mapping[str, str]] = {
     "safe_refunds": (
         "Every RJCT allows a refund: a failed payment is PDNG until its sanctions hits are "
-        "decided, blocked funds get BLCK, and AM05, AG03 and the refusal of a pain.001 file come "
+        "decided, blocked funds stay PDNG, and AM05, AG03 and the refusal of a pain.001 file come "
         "in an admi.002. An invalid payment, one that is dated too far ahead (DT04) and a pain.001 "
         "order with INST each get their own RJCT, which uses up the id, so the hub cannot resend "
         "them later. A credit to a customer's ledger account arrives as `credited`, which the hub "

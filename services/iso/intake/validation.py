@@ -16,10 +16,7 @@ from tallystick.services.iso.intake.duplicates import BadFile
 from tallystick.services.iso.messages.default_agents import add_omitted_agents
 from tallystick.services.iso.messages.execution_dates import FUTURE_DATE, find_future_date_error
 from tallystick.services.iso.messages.file_rejection import NOT_ACCEPTED_REASON, FileRejection
-from tallystick.services.iso.messages.invalid_payments import (
-    can_reject_alone,
-    find_instant_order_error,
-)
+from tallystick.services.iso.messages.invalid_payments import can_reject_alone
 from tallystick.services.iso.messages.message_ids import is_payment_message
 from tallystick.services.iso.store.order_files import add_file_summaries
 
@@ -84,9 +81,9 @@ class FileValidator:
         fault = find_future_date_error(payment, now)
         if fault and not (self.accepts_early and await self.accepts_early(payment, is_isolated)):
             return _Error(payment, fault, FUTURE_DATE)
-        fault = find_instant_order_error(payment) if is_isolated else None
-        if fault is None and self.find_address_error:
-            fault = await self.find_address_error(payment, is_isolated)
+        if self.find_address_error is None:
+            return None
+        fault = await self.find_address_error(payment, is_isolated)
         return None if fault is None else _Error(payment, fault)
 
 

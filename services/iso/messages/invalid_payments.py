@@ -7,7 +7,6 @@ ledger has recorded that.
 from typing import Final
 
 from tallystick.network.iso20022.errors import Fault
-from tallystick.network.iso20022.instant_fields import INSTANT, has_local_instrument
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Return
 from tallystick.services.iso.messages.execution_dates import FUTURE_DATE
@@ -18,7 +17,7 @@ _REASON_BY_TAG: Final = {
     **dict.fromkeys(("BICFI", "BIC"), "RC01"),
     **dict.fromkeys(("IntrBkSttlmAmt", "InstdAmt", "Amt"), "AM12"),
     **dict.fromkeys(("IntrBkSttlmDt", "FrTm", "ReqdExctnDt"), FUTURE_DATE),
-    "LclInstrm": "FF05",
+    "LclInstrm": "FF05",  # release 0.6.0 stored this error with an order that has INST
 }
 """A malformed date makes its file unreadable, so an error in a date means that it is too early."""
 _OTHER_REASON: Final = "FF01"
@@ -27,14 +26,6 @@ _OTHER_REASON: Final = "FF01"
 def can_reject_alone(payment: Message) -> bool:
     """Return whether an error may use up a payment's id. A return could not get another."""
     return not isinstance(payment.content, Return)
-
-
-def find_instant_order_error(payment: Message) -> Fault | None:
-    """Return the error for a customer's order that asks for an instant payment."""
-    if payment.order and has_local_instrument(payment.canonical, INSTANT):
-        rule = "is INST, but only a pacs.008 can be an instant payment"
-        return Fault("PmtTpInf/LclInstrm", None, rule, payment.line)
-    return None
 
 
 def build_invalid_status(payment: Message) -> Verdict:

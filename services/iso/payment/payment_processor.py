@@ -384,7 +384,6 @@ class PaymentProcessor:
         """Return the calls that send or offer new payments to each bank."""
         instant, sources = self._ledger.instant, []
         for bank, routed in by_bank.items():
-            instant.warn_if_disabled(routed)
             is_foreign = bank != self._own_bank
             if offers := [item for item in routed if is_foreign and item.terms.deadline_ms]:
                 sources.append(instant.offer(self._wallet.account, offers))

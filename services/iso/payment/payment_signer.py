@@ -20,7 +20,11 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Leg, Payment, Priority, Transfer
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.iso.messages.execution_dates import find_future_date_error
-from tallystick.services.iso.messages.instant_terms import check_deadline, is_instant
+from tallystick.services.iso.messages.instant_terms import (
+    check_deadline,
+    check_instrument,
+    is_instant,
+)
 from tallystick.services.iso.messages.order_schedule import build_scheduled_status, schedule_order
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.messages.queue_terms import (
@@ -107,7 +111,9 @@ class PaymentSigner:
         Raises:
             OperationalError: The account's role or the calendar cannot be read.
         """
-        if self.pays_instantly and is_instant(message):
+        if rejection := check_instrument(message, self.pays_instantly):
+            return rejection
+        if is_instant(message):
             if isinstance(deadline := check_deadline(message, self.wallet.now_ms()), Verdict):
                 return deadline
             return SigningTerms(now_ms, self.valid_for_ms, may_hold=False, deadline_ms=deadline)
