@@ -11,7 +11,12 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from tallystick.network.ethereum import contract_calls, filters
-from tallystick.network.ethereum.addresses import resolve_payee, resolve_payer
+from tallystick.network.ethereum.addresses import (
+    Holder,
+    resolve_address,
+    resolve_payee,
+    resolve_payer,
+)
 from tallystick.network.ethereum.block_parameters import parse_log_filter, resolve_height
 from tallystick.network.ethereum.erc20 import AssetRegistry, Function
 from tallystick.network.ethereum.errors import (
@@ -103,6 +108,7 @@ class MethodDispatcher:
             "eth_getTransactionReceipt": self._get_receipt,
             "tallystick_assets": lambda *_: list(self._assets.exponents),
             "tallystick_changes": self._get_changes,
+            "tallystick_holder": _get_holder,
             "tallystick_opened": _get_account_opening,
             "tallystick_payee": _get_payee,
             "tallystick_payer": _get_payer,
@@ -260,13 +266,19 @@ def _get_proofs(reader: LedgerReader, params: Params) -> str:
     return encode_data(reader.proofs(positions, heights))
 
 
+def _get_holder(reader: LedgerReader, params: Params) -> object:
+    """Return the account whose balance [address] shows, or null."""
+    holder = resolve_address(reader, parse_data(_get_param(params, 0), "The address", 20))
+    return None if holder is None else _holder_to_json(holder)
+
+
 def _get_payee(reader: LedgerReader, params: Params) -> object:
     """Handle `tallystick_payee`: look up the account that receives payments to an Ethereum address.
 
     Takes [address] and returns the account id and the account's permanent address.
     """
     holder = resolve_payee(reader, parse_data(_get_param(params, 0), "The address", 20))
-    return {"account": encode_data(holder.account), "address": format_address(holder.address)}
+    return _holder_to_json(holder)
 
 
 def _get_payer(reader: LedgerReader, params: Params) -> object:
@@ -280,6 +292,10 @@ def _get_payer(reader: LedgerReader, params: Params) -> object:
         if account_holder is None:
             raise RpcError(REFUSED, f"Account {account.hex()} does not exist.")
         holder = account_holder
+    return _holder_to_json(holder)
+
+
+def _holder_to_json(holder: Holder) -> dict[str, str]:
     return {"account": encode_data(holder.account), "address": format_address(holder.address)}
 
 

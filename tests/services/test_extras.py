@@ -182,14 +182,13 @@ def tracing(installation: Installation, _: RunningNetwork) -> None:
 
 
 WEB3_PAYMENT = """
-import json, sys, eth_account, tallystick.web3, web3
-folder, token = sys.argv[1:]
+import sys, eth_account, tallystick.web3, web3
+folder, token, payee = sys.argv[1:]
 keystore = open(f"{folder}/wallets/bank-a.keystore.json").read()
 password = open(f"{folder}/wallets/bank-a.password").read().strip()
 key = eth_account.Account.from_key(eth_account.Account.decrypt(keystore, password))
 w3 = web3.Web3(tallystick.web3.Provider(folder, key, token))
 dollars = w3.eth.contract(w3.provider.assets["USD"], abi=tallystick.web3.ERC20)
-payee = json.load(open(f"{folder}/wallets/central-bank.keystore.json"))["address"]
 sent = dollars.functions.transfer(w3.to_checksum_address(payee), 1250).transact()
 assert w3.eth.wait_for_transaction_receipt(sent)["status"] == 1
 """
@@ -200,7 +199,8 @@ def web3(installation: Installation, _: RunningNetwork) -> None:
     with run_network(installation.folder / "network", members=1) as network:
         network.start_books()
         network.fund(network.account("bank-a"), "20.00")
-        installation.run_python(WEB3_PAYMENT, network.folder, network.token("bank-a"))
+        payee = network.account("central-bank").hex()
+        installation.run_python(WEB3_PAYMENT, network.folder, network.token("bank-a"), payee)
     installation.import_all("wallet.web3")
 
 

@@ -387,7 +387,9 @@ class Session:
         """
         min_height = self._wallet.checker.height
         try:
-            result = await self._books.call_method("tallystick_payee", [encode_data(eth_address)])
+            result = await self._books.call_method("tallystick_holder", [encode_data(eth_address)])
+            if result is None:
+                return None
             holder = await self._address_verifier.verify_holder(_parse_holder(result), eth_address)
             account = AccountId(holder.account)
             balance = await self._wallet.balance(account)

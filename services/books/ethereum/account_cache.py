@@ -36,6 +36,8 @@ class AccountCache:
             limit=HOLDERS_MAX
         )
         self._assets: dict[tuple[int, str], int] = {}
+        self.signers: BoundedCache[tuple[bytes, bytes], None] = BoundedCache(limit=HOLDERS_MAX)
+        """Pairs of a key's address and an account from which that key has paid."""
 
     def find(self, snapshot: ReadSnapshot, address: bytes) -> CachedAccount | None:
         """Return the account with this address or id, or None if it does not exist yet."""

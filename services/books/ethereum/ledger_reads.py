@@ -5,6 +5,7 @@ It implements the `Reads` interface. The tables store only the last 8 bytes of e
 digests come from the stored blocks. The usual visibility rules (`VISIBLE_DETAILS`) apply.
 """
 
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 from itertools import groupby
@@ -12,7 +13,7 @@ from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Row, Select, and_, false, func, literal_column, or_, select
 
-from tallystick.network.ethereum.addresses import Holder, ambiguous_address_error
+from tallystick.network.ethereum.addresses import Holder, resolve_address
 from tallystick.network.ethereum.errors import LIMIT_EXCEEDED, REFUSED, RpcError
 from tallystick.network.ethereum.json_objects import ZERO_ADDRESS
 from tallystick.network.ethereum.ledger_port import LOGS_MAX, Block, EthereumPayment, LogQuery
@@ -31,6 +32,7 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.services.books.ethereum.account_cache import AccountCache, read_latest_balance
+from tallystick.services.books.ethereum.payer_signatures import has_signed_debit
 from tallystick.services.database.blocks.block_ranges import is_following_feed
 from tallystick.services.database.blocks.decoded_transactions import ISSUE, REDEEM
 from tallystick.services.database.blocks.digest_cache import DigestCache
@@ -98,6 +100,19 @@ class LedgerReads:
     def list_spendable_accounts(self, address: bytes) -> Sequence[Holder]:
         rows = self._snapshot.connection.execute(self._select_spendable_accounts([address]))
         return [Holder(row.account, row.address) for row in rows]
+
+    def has_paid_from(self, address: bytes, holder: Holder) -> bool:
+        pair = address, holder.account
+        if pair not in self._accounts.signers:
+            account = self._accounts.find(self._snapshot, holder.account)
+            if account is None or not has_signed_debit(self._snapshot, account, address):
+                return False
+            self._accounts.signers.put(pair, None)
+        return True
+
+    def is_callers(self, holder: Holder) -> bool:
+        account = self._accounts.find(self._snapshot, holder.account)
+        return account is not None and self._viewer.owns(holder.account, account.participant)
 
     # -- blocks and payments
 
@@ -255,22 +270,17 @@ class LedgerReads:
                 or_(accounts.address.in_(sorted_addresses), accounts.account.in_(sorted_addresses))
             )
         ).all()
-        account_addresses = {
-            identifier for row in rows for identifier in (row.address, row.account)
-        }
-        numbers = {row.number for row in rows}
-        rows_by_spender: dict[bytes, list[Row[Any]]] = {}
-        key_addresses = addresses - account_addresses - {ZERO_ADDRESS}
-        spendable_query = self._select_spendable_accounts(key_addresses)
-        for row in self._snapshot.connection.execute(spendable_query):
-            rows_by_spender.setdefault(row.spender, []).append(row)
-        for address, spender_rows in rows_by_spender.items():
-            if len(spender_rows) > 1:
-                raise ambiguous_address_error(
-                    address, [Holder(row.account, row.address) for row in spender_rows]
-                )
-            numbers.add(spender_rows[0].number)
-        return sorted(numbers)
+        matches: defaultdict[bytes, set[int]] = defaultdict(set)
+        for row in rows:
+            for address in addresses & {row.address, row.account}:
+                matches[address].add(row.number)
+        for row in self._snapshot.connection.execute(self._select_spendable_accounts(addresses)):
+            matches[row.spender].add(row.number)
+        for address, numbers in matches.items():
+            if len(numbers) > 1 and (holder := resolve_address(self, address)):
+                account = self._accounts.find(self._snapshot, holder.account)
+                matches[address] = {account.number} if account else set()
+        return sorted(set[int]().union(*matches.values()))
 
     def _select_spendable_accounts(self, addresses: Collection[bytes]) -> Select[Any]:
         """Build the query for the accounts from which the keys with these Ethereum addresses can

@@ -298,9 +298,8 @@ def test_web3_pays_admitted_bank_at_its_first_address(
         key = Account.from_key(signer.reveal())
         return tallystick.web3.Provider(network.folder, key, network.token(name))
 
-    def transfer(provider: tallystick.web3.Provider, payee: LocalSigner) -> int:
-        client = Web3(provider)
-        address = Account.from_key(payee.reveal()).address
+    def transfer(provider: tallystick.web3.Provider, payee: bytes | str) -> int:
+        client, address = Web3(provider), Web3.to_checksum_address(payee)
         payment = usd_contract(client).functions.transfer(address, 5).transact()
         return client.eth.wait_for_transaction_receipt(payment)["status"]
 
@@ -309,11 +308,11 @@ def test_web3_pays_admitted_bank_at_its_first_address(
         assert Web3(founder).eth.block_number > 0
         bank.admit()
         with open_provider(bank.name, bank.signer) as newcomer:
-            assert transfer(newcomer, founder_key) == 1
+            assert transfer(newcomer, network.account("bank-a")) == 1
         with network.blocking_wallet(bank.name) as wallet:
             assert wallet.replace_keys([LocalSigner.generate().key])
         network.fund(bank.root, "0.01")  # returns once the books have the new key
-        assert transfer(founder, bank.signer) == 1
+        assert transfer(founder, bank.signer.address) == 1
 
 
 @asynccontextmanager

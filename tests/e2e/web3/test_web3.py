@@ -14,6 +14,7 @@ from localnet.waiting import wait_until
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.process import BooksProcess
+from tests.e2e.web3.customers import create_customer, create_paying_customer, pay_with_key
 from tests.e2e.web3.erc20 import usd_contract
 
 
@@ -26,15 +27,8 @@ def bank(network: RunningNetwork, books: BooksProcess) -> Iterator[Web3]:
     provider.close()
 
 
-def create_customer(network: RunningNetwork, bank: str = "bank-b") -> str:
-    """Open an account for a new customer and return the address of its key."""
-    signer = LocalSigner.generate()
-    network.open_account(bank, signer)
-    return Web3.to_checksum_address(signer.address)
-
-
 def test_transfer_moves_funds_and_emits_event(network: RunningNetwork, bank: Web3) -> None:
-    usd, payee = usd_contract(bank), create_customer(network)
+    usd, payee = usd_contract(bank), create_paying_customer(network)
     balance_before = usd.functions.balanceOf(bank.eth.accounts[0]).call()
     receipt = bank.eth.wait_for_transaction_receipt(usd.functions.transfer(payee, 1250).transact())
     (event,) = usd.events.Transfer().process_receipt(receipt)
@@ -152,8 +146,10 @@ def test_address_stays_payable_after_key_replacement(
     """
     first, second = LocalSigner.generate(), LocalSigner.generate()
     shop = network.open_account("bank-b", first)
+    pay_with_key(network, shop, first)
     with network.blocking_wallet("bank-b") as bank_b:
         bank_b.replace_keys([second.key], holder=shop)
+    pay_with_key(network, shop, second)
     key, token = network.signer("bank-a"), network.token("bank-a")
     with tallystick.web3.Provider(network.folder, key, token) as provider:  # empty cache
         w3 = Web3(provider)
@@ -164,6 +160,30 @@ def test_address_stays_payable_after_key_replacement(
             assert w3.eth.wait_for_transaction_receipt(tx_hash)["status"] == 1
     with network.blocking_wallet("bank-b") as bank_b:
         assert bank_b.balance(shop, confirmed=True).minor == {"USD": 21}
+
+
+def test_bank_that_opens_an_account_with_a_customers_key_gets_nothing(
+    network: RunningNetwork, bank: Web3
+) -> None:
+    usd, customer = usd_contract(bank), LocalSigner.generate()
+    captured, own = (network.open_account(name, customer) for name in ("bank-c", "bank-b"))
+    address = Web3.to_checksum_address(customer.address)
+    for account in captured, own:
+        network.fund(account, "1.00")
+    for options in {}, {"gas": 21000}:
+        with pytest.raises((ContractLogicError, Web3RPCError), match="payee for their account id"):
+            usd.functions.transfer(address, 50).transact(options)
+
+    with tallystick.web3.Provider(network.folder, customer, network.token("bank-b")) as provider:
+        w3 = Web3(provider)
+        shop = Web3.to_checksum_address(network.account("bank-a"))
+        purchase = usd_contract(w3).functions.transfer(shop, 30).transact()
+        assert w3.eth.wait_for_transaction_receipt(purchase)["status"] == 1
+        bank.eth.wait_for_transaction_receipt(purchase)
+        bank.eth.wait_for_transaction_receipt(usd.functions.transfer(address, 50).transact())
+    for name, account, balance in ("bank-b", own, 120), ("bank-c", captured, 100):
+        with network.blocking_wallet(name) as wallet:
+            assert wallet.balance(account, confirmed=True).minor == {"USD": balance}
 
 
 def test_receipt_from_another_client_is_verified(network: RunningNetwork, bank: Web3) -> None:

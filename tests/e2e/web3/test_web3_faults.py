@@ -18,9 +18,9 @@ from localnet.waiting import TIMEOUT_S
 from tallystick.network.transport.tls import create_tls_identity
 from tallystick.server.auth.tls import create_server_context
 from tallystick.testing import RunningNetwork
-from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 from tallystick.wallet.transport.tls import Credentials, create_pinned_tls_context
+from tests.e2e.web3.customers import create_customer
 
 Fault = Literal["silence", "503"]
 
@@ -100,9 +100,7 @@ class FaultyProxy:
 def test_payment_with_lost_responses_settles_once(network: RunningNetwork, tmp_path: Path) -> None:
     proxy = FaultyProxy(network.file, tmp_path)
     key, token = network.signer("bank-a"), network.token("bank-a")
-    signer = LocalSigner.generate()
-    network.open_account("bank-b", signer)
-    payee = Web3.to_checksum_address(signer.address)
+    payee = create_customer(network)
     with tallystick.web3.Provider(proxy.network(network.file), key, token) as provider:
         w3 = Web3(provider)
         usd = w3.eth.contract(provider.assets["USD"], abi=tallystick.web3.ERC20)

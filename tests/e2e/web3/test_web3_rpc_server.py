@@ -19,8 +19,8 @@ from websockets import ConnectionClosed
 import tallystick.web3
 from localnet.waiting import TIMEOUT_S, wait_until, wait_until_async
 from tallystick.testing import RunningNetwork, free_base_port
-from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.process import BooksProcess, start_process, stop_process
+from tests.e2e.web3.customers import create_paying_customer
 
 
 class Web3Server:
@@ -77,9 +77,7 @@ class Payer:
         )
         self.w3 = Web3(self.provider)
         self.address = self.provider.assets["USD"]
-        signer = LocalSigner.generate()
-        network.open_account("bank-b", signer)
-        self.payee = Web3.to_checksum_address(signer.address)
+        self.payee = create_paying_customer(network)
         self._server_w3 = server.connect("regulator")
 
     def pay(self, amount: int) -> Any:

@@ -20,7 +20,6 @@ from tallystick.network.ethereum.erc20 import AssetRegistry
 from tallystick.network.ethereum.errors import REFUSED, REVERTED
 from tallystick.network.ethereum.methods import MethodDispatcher
 from tallystick.testing import RunningNetwork
-from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.process import BooksProcess
 from tests.books.tampering_proxy import (
     TamperingProxy,
@@ -28,6 +27,7 @@ from tests.books.tampering_proxy import (
     leave_unchanged,
     list_scalar_paths,
 )
+from tests.e2e.web3.customers import create_customer, create_paying_customer
 
 VERIFIED_METHODS = {
     "eth_blockNumber",
@@ -40,6 +40,7 @@ VERIFIED_METHODS = {
     "eth_getTransactionByHash",
     "eth_getTransactionReceipt",
     "tallystick_changes",
+    "tallystick_holder",
     "tallystick_payee",
     "tallystick_payer",
     "tallystick_proofs",
@@ -87,9 +88,7 @@ class ShopApp:
         self.shop = tallystick.web3.Provider(file, token=network.token("bank-b"))
         key, token = network.signer("bank-a"), network.token("bank-a")
         self.customer = tallystick.web3.Provider(file, key, token=token)
-        signer = LocalSigner.generate()
-        network.open_account("bank-b", signer)
-        self.payee = Web3.to_checksum_address(signer.address)
+        self.payee = create_paying_customer(network)
         self.usd = self.shop.assets["USD"]
 
     def pay(self, amount: int) -> Any:
@@ -215,9 +214,7 @@ def test_event_of_another_payee_is_rejected(
     """
     malicious_books.tamper = leave_unchanged
     payee_topic = "0x" + app.payee[2:].lower().rjust(64, "0")
-    other_signer = LocalSigner.generate()
-    network.open_account("bank-b", other_signer)
-    app.payee, payee = Web3.to_checksum_address(other_signer.address), app.payee
+    app.payee, payee = create_customer(network), app.payee
     block = hex(app.pay(77)["blockNumber"])
     app.payee = payee
     block_filter = {"fromBlock": block, "toBlock": block}

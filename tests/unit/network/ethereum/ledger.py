@@ -18,6 +18,9 @@ class FakeReads:
     payments: dict[int, EthereumPayment] = field(default_factory=dict)
     holders: list[Holder] = field(default_factory=list)
     keys: dict[bytes, list[Holder]] = field(default_factory=dict)
+    used: list[tuple[bytes, Holder]] = field(default_factory=list)
+    """Each key's address with an account from which it has paid."""
+    callers_accounts: list[Holder] = field(default_factory=list)
     height: int = 0
     logs_max: int = 100
 
@@ -47,6 +50,12 @@ class FakeReads:
 
     def list_spendable_accounts(self, address: bytes) -> Sequence[Holder]:
         return self.keys.get(address, [])
+
+    def has_paid_from(self, address: bytes, holder: Holder) -> bool:
+        return (address, holder) in self.used
+
+    def is_callers(self, holder: Holder) -> bool:
+        return holder in self.callers_accounts
 
     def block(self, height_or_hash: int | bytes) -> Block | None:
         height = (

@@ -5,6 +5,7 @@ explains why.
 import pytest
 
 from tallystick.network.ethereum.addresses import (
+    MATCHES_MAX,
     Holder,
     resolve_address,
     resolve_payee,
@@ -20,46 +21,56 @@ SECOND = Holder(b"\xa2" * 20, b"\xa2" * 20)
 """A later account with the same key, so its address is its account id."""
 
 
-def test_account_address_takes_precedence_over_spending_key_address() -> None:
-    reads = FakeReads(holders=[FIRST, SECOND], keys={KEY: [FIRST, SECOND]})
-    assert resolve_payee(reads, KEY) == FIRST
-    assert resolve_payee(reads, SECOND.address) == SECOND
-    assert resolve_payee(reads, FIRST.account) == FIRST  # the account id also works
+@pytest.mark.parametrize("spendable", [[FIRST, SECOND], [SECOND]])
+def test_key_address_is_paid_where_its_key_has_paid(spendable: list[Holder]) -> None:
+    """Another bank has opened the first account, and may have replaced its keys since."""
+    reads = FakeReads(holders=[FIRST, SECOND], keys={KEY: spendable}, used=[(KEY, SECOND)])
+    assert resolve_payee(reads, KEY) == resolve_address(reads, KEY) == SECOND
+
+
+@pytest.mark.parametrize(
+    ("holders", "used"),
+    [([FIRST], []), ([FIRST, SECOND], []), ([FIRST, SECOND], [FIRST, SECOND])],
+)
+def test_only_the_account_id_is_payable_without_exactly_one_used_account(holders, used) -> None:
+    reads = FakeReads(holders=holders, keys={KEY: holders}, used=[(KEY, holder) for holder in used])
+    with pytest.raises(RpcError, match="Ask the payee for their account id") as raised:
+        resolve_payee(reads, KEY)
+    assert raised.value.code == REVERTED
+    assert [resolve_payee(reads, holder.account) for holder in holders] == holders
+    assert resolve_address(reads, KEY) == FIRST
+
+
+def test_key_with_too_many_accounts_is_not_payable() -> None:
+    holders = [Holder(bytes([0xB0 + index]) * 20, b"") for index in range(MATCHES_MAX + 1)]
+    used = [(KEY, holders[0])]
+    assert resolve_payee(FakeReads(keys={KEY: holders[:-1]}, used=used), KEY) == holders[0]
+    with pytest.raises(RpcError, match="account id"):
+        resolve_payee(FakeReads(keys={KEY: holders}, used=used), KEY)
 
 
 def test_new_key_resolves_to_its_only_account() -> None:
     reads = FakeReads(holders=[FIRST, SECOND], keys={OTHER_KEY: [SECOND]})
-    assert resolve_payee(reads, OTHER_KEY) == SECOND
-    assert resolve_payer(reads, OTHER_KEY) == SECOND
+    assert resolve_address(reads, OTHER_KEY) == resolve_payer(reads, OTHER_KEY) == SECOND
 
 
 def test_ambiguous_address_error_lists_accounts() -> None:
     reads = FakeReads(holders=[FIRST, SECOND], keys={OTHER_KEY: [FIRST, SECOND]})
-    for resolve in (resolve_payee, resolve_payer):
+    for resolve in (resolve_address, resolve_payer):
         with pytest.raises(RpcError, match=r"matches 2 accounts.*0x0101.*0xa2A2"):
             resolve(reads, OTHER_KEY)
 
 
-def test_shared_key_pays_from_account_with_its_address() -> None:
+def test_shared_key_pays_from_the_callers_account_and_then_from_that_with_its_address() -> None:
     reads = FakeReads(holders=[FIRST, SECOND], keys={KEY: [FIRST, SECOND]})
     assert resolve_payer(reads, KEY) == FIRST
-
-
-def test_address_with_reassigned_key_is_ambiguous() -> None:
-    """An attacker could open an account with the victim's key and then replace that key with their
-    own.
-    """
-    reads = FakeReads(holders=[FIRST, SECOND], keys={KEY: [SECOND], OTHER_KEY: [FIRST]})
-    with pytest.raises(RpcError, match="matches 2 accounts"):
-        resolve_payee(reads, KEY)
-    assert resolve_payee(reads, FIRST.account) == FIRST
-    moved = FakeReads(holders=[FIRST], keys={OTHER_KEY: [FIRST]})
-    assert resolve_payee(moved, KEY) == FIRST  # replacing the keys does not change the address
+    reads.callers_accounts = [SECOND]
+    assert resolve_payer(reads, KEY) == SECOND
 
 
 def test_unknown_address_cannot_pay_or_be_paid() -> None:
     assert resolve_address(FakeReads(), UNKNOWN_ADDRESS) is None
-    with pytest.raises(RpcError, match="bank to open an account") as raised:
+    with pytest.raises(RpcError, match="No account has the address") as raised:
         resolve_payee(FakeReads(), UNKNOWN_ADDRESS)
     assert raised.value.code == REVERTED
     with pytest.raises(RpcError, match="is not the sole signer of any account"):

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tallystick.network.ethereum.addresses import Holder
 from tallystick.network.ethereum.ledger_port import LogQuery
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
 from tallystick.services.database.blocks.digest_cache import DigestCache
@@ -24,6 +25,7 @@ QUERIES = {
     "last_scannable_height": ("last_scannable_height", 1, 9),
     "an address": ("find_address_holder", ALICE),
     "a key": ("list_spendable_accounts", ALICE),
+    "a key's payments": ("has_paid_from", bytes(20), Holder(ALICE, ALICE)),
     "supply": ("supply_minor", "USD", 9),
 }
 

@@ -1,14 +1,18 @@
 """Ethereum JSON-RPC results match the ledger and include only what the caller may see."""
 
+from dataclasses import replace
+
 import pytest
 
+from tallystick.network.ethereum.addresses import resolve_payee
 from tallystick.network.ethereum.errors import RpcError
 from tallystick.network.ethereum.ledger_port import LOGS_MAX, LogQuery
 from tallystick.network.proofs.receipts import OUTCOME, Outcome
 from tallystick.services.books.ethereum import ledger_reads as module
 from tallystick.services.books.index.projection.block_writer import BlockWriter
+from tallystick.services.database.blocks.digest_cache import DigestCache
 from tallystick.services.database.generations.address_index import derive_address
-from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.sql.connections import Database
 from tallystick.wallet.verification.response_checks import Checker
@@ -101,6 +105,29 @@ async def test_logs_are_filtered_by_account_asset_and_height(
         LogQuery(height, 0),
     ):
         assert list(await read_ledger(books, EVERYTHING, "transfers", empty_query)) == []
+
+
+async def test_only_the_keys_own_signature_binds_its_address(database: Database) -> None:
+    """Another bank lists the customer's key on an account from which its own key has paid."""
+    fake_ledger = FakeLedger()
+    captured, customer, shop = map(fake_ledger.open, (CEDAR, BIRCH, ALDER))
+    address = derive_address(derive_spend_public_key(customer.key))
+    fake_ledger.seal(*(fake_ledger.make_issue(holder, 100_00) for holder in (captured, customer)))
+    fake_ledger.seal(fake_ledger.make_transfer(captured, shop, 1_00))
+    fake_ledger.seal(fake_ledger.make_key_replacement(captured, key=customer.key))
+    fake_ledger.seal(fake_ledger.make_transfer(customer, shop, 2_00))
+    # The key's signature on a payment that does not debit the account proves nothing.
+    fake_ledger.seal(fake_ledger.make_transfer(replace(captured, key=customer.key), shop, 500_00))
+    books = await load_books(database, fake_ledger)
+
+    def find_payee(snapshot: ReadSnapshot) -> bytes:
+        reads = module.LedgerReads(snapshot, EVERYTHING, DigestCache())
+        return resolve_payee(reads, address).account
+
+    assert await books.run_query(find_payee) == customer.account
+    query = LogQuery(0, len(fake_ledger.blocks), payers=frozenset({address}))
+    logs = await read_ledger(books, EVERYTHING, "transfers", query)
+    assert [payment.amount_minor for payment in logs] == [2_00]
 
 
 async def test_logs_are_found_by_account_id_or_new_key_address(
