@@ -73,10 +73,10 @@ def set_up_bank(
 ) -> None:
     """Set up your bank from bank.toml.
 
-    Creates the accounts, keys and tokens, turns on screening and monitoring, and exchanges public
-    files with the other banks. The command lists the planned changes before it makes them. Rerun
-    the command after an interruption and whenever you edit bank.toml. If signatures are missing,
-    the command writes setup-approval.json for `tallystick approval sign`.
+    Creates the accounts, keys and tokens, turns on screening and monitoring, publishes your public
+    file, and applies the governor's directory. The command lists the planned changes before it
+    makes them. Rerun the command after an interruption and whenever you edit bank.toml. If
+    signatures are missing, the command writes setup-approval.json for `tallystick approval sign`.
 
     For a bank of an earlier release, the command only shows the upgrade plan until you pass
     --hub-certified. That plan can be shown while the earlier release runs.
@@ -138,7 +138,10 @@ def _show_plan(setup: SetupRun, plan: Plan, as_json: bool) -> None:
         ("Prepare", plan.unsigned),
         ("Sign", plan.signed),
         ("Finish", plan.final),
-        ("Wait for", [f"The file of {name}." for name in plan.missing_banks]),
+        (
+            "Wait for",
+            [f"The directory entry and the file of {name}." for name in plan.missing_banks],
+        ),
     ):
         if descriptions:
             lines += [f"{heading}:", *(f"  {description}" for description in descriptions)]
@@ -169,8 +172,9 @@ def _show_result(result: SetupResult, as_json: bool) -> None:
         lines.append("Everything in the plan was done, but these problems remain.")
     elif missing:
         lines.append(
-            f"{context.display_name} is set up, but cannot pay {', '.join(missing)} yet. Put the "
-            f"missing files into {context.settings.exchange}, and repeat this command."
+            f"{context.display_name} is set up, but cannot pay {', '.join(missing)} yet. Put their "
+            f"files, and a directory that lists them, into {context.settings.exchange}, and repeat "
+            "this command."
         )
     else:
         lines.append(

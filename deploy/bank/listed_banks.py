@@ -1,34 +1,47 @@
 """The counterparties that the governor's directory lists, for `bank setup` and `bank check`."""
 
 from collections.abc import Iterator
+from typing import NamedTuple
 
-from tallystick.deploy.bank.counterparties import Counterparties, CounterpartyPlan
-from tallystick.deploy.bank.settings import BankSettings
-from tallystick.deploy.bank.setup_context import Change
+from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank.settings import BankSettings, suggest
+from tallystick.deploy.bank.setup_context import Change, SetupContext
 from tallystick.deploy.bank.store_setup import Store
 from tallystick.deploy.doctor.findings import Finding, error_finding, ok_finding, warning_finding
 from tallystick.services.database.migration_runner import check_migration_allowed
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
+from tallystick.services.iso.delivery.root_keys import LedgerRootKeys
 from tallystick.services.iso.directory.listing import ListedBank
-from tallystick.services.iso.directory.signed_file import FILE_NAME
+from tallystick.services.iso.directory.signed_file import FILE_NAME, read_bank_files
 from tallystick.services.iso.directory.store import (
     find_latest_publication,
     has_directory_table,
     load_directory,
 )
 from tallystick.services.iso.directory.updater import DirectoryUpdater, Selection
+from tallystick.services.iso.interbank.bank_file import BankFile
+from tallystick.services.personal_data.payee_entry import bic_identifier
 
 
-class ListedCounterparties(Counterparties):
-    """Follows the signed directory, or the banks' own files until the governor publishes one."""
+class CounterpartyPlan(NamedTuple):
+    """The change that applies the directory, and the named banks that it cannot route yet."""
+
+    changes: list[Change]
+    missing: list[str]
+
+
+class Counterparties:
+    """The other banks that this bank pays. There are none until the governor lists them."""
 
     def __init__(self, store: Store) -> None:
-        super().__init__(store)
-        context = store.context
+        context = self._context = store.context
+        wallet, self._store = context.wallet, store
+        self._named = _resolve_named_banks(context)
         self._updater = DirectoryUpdater(
-            books=Books(store.database, context.wallet.network.genesis),
-            wallet=context.wallet,
-            descriptors=self._descriptors,
+            books=Books(store.database, wallet.network.genesis),
+            wallet=wallet,
+            descriptors=DescriptorStore(store.database, wallet.digester, LedgerRootKeys(wallet)),
             bank=context.bank,
             exchange=context.settings.exchange,
             imported_files=context.folder.bank_files,
@@ -37,33 +50,64 @@ class ListedCounterparties(Counterparties):
         )
 
     async def plan(self) -> CounterpartyPlan:
-        if (selection := await self._select()) is None:
-            return await super().plan()
-        directory, changes = selection.directory, []
-        paid = {file.gateway.bank for file in directory.bank_files} if directory else set()
-        if directory is not None and await self._needs_update(selection):
+        """Return the plan. Without a directory it is empty, because the gateway awaits that."""
+        context, selection = self._context, await self._select()
+        if (directory := selection.directory) is None:
+            context.warn(
+                "No other bank can be paid yet: your bank waits for the governor's directory. Give "
+                f"the governor your public file, and put their {FILE_NAME} into "
+                f"{context.settings.exchange}."
+            )
+            return CounterpartyPlan([], [])
+        if problem := _compare_own_entry(selection.entries.get(context.bank), context.settings):
+            context.warn(f"{problem} Ask the governor to publish your details.")
+        changes = []
+        if await self._needs_update(selection):
             bics = ", ".join(file.bic for file in directory.bank_files) or "no bank"
             description = f"Apply the directory of block {directory.height}, and pay {bics}."
             changes.append(Change(description, self._apply))
-        return CounterpartyPlan(changes, sorted(map(self._name, self._named - paid)), len(paid))
+        missing = self._named - {file.gateway.bank for file in directory.bank_files}
+        return CounterpartyPlan(changes, sorted(map(context.wallet.banks.name_of, missing)))
 
-    async def plan_moves(self) -> list[Change]:
-        if await self._select() is None:
-            return await super().plan_moves()
-        return (await self.plan()).changes
+    async def require_claimed_routes_listed(self) -> None:
+        """Raise `OperationalError` if an upgrade would stop the payments to a bank.
 
-    async def check_own_bic(self) -> None:
-        """Compare only with the directory, so that another bank's claim cannot block this bank."""
-        context = self._context
-        if (selection := await self._select()) is None:
-            await super().check_own_bic()
-        elif problem := _compare_own_entry(selection.entries.get(context.bank), context.settings):
-            context.warn(f"{problem} Ask the governor to publish your details.")
+        Up to release 0.6.0, `bank setup` stored a route for the BIC that a bank's own file claimed.
+        The first directory replaces those routes.
+        """
+        if not (claims := await self._list_claimed_routes()):
+            return
+        settings, banks = self._context.settings, self._context.wallet.banks
+        if (directory := (await self._select()).directory) is not None:
+            listed = {bic_identifier(file.bic) for file in directory.bank_files}
+            claims = [
+                file
+                for file in claims
+                if (file.gateway.bank in self._named or not settings.banks)
+                and bic_identifier(file.bic) not in listed
+            ]
+        if claims:
+            names = ", ".join(f"{banks.name_of(file.gateway.bank)} ({file.bic})" for file in claims)
+            raise OperationalError(
+                f"this release pays only the banks in the governor's directory, and none lists "
+                f"{names}, which you pay today. Ask the governor to run `tallystick directory "
+                f"publish`, and put their {FILE_NAME} into {settings.exchange}. To stop paying a "
+                "bank that the directory omits, name only the others in `banks`"
+            )
 
-    async def _select(self) -> Selection | None:
-        """Return None if the governor is not known to have published a directory."""
-        selection = await self._updater.select(has_store=self._store.is_ready)
-        return selection if selection.directory or selection.is_stale else None
+    async def _list_claimed_routes(self) -> list[BankFile]:
+        """Return the files that an earlier release imported, and whose routes are in force."""
+        context, claims = self._context, []
+        for file in read_bank_files(context.folder.bank_files, context.warn):
+            if file.gateway.bank == context.bank:
+                continue
+            entries = await self._store.find_payees(bic_identifier(file.bic))
+            if any(entry.payee.account == file.settlement_account for entry in entries):
+                claims.append(file)
+        return claims
+
+    async def _select(self) -> Selection:
+        return await self._updater.select(has_store=self._store.is_ready)
 
     async def _needs_update(self, selection: Selection) -> bool:
         if selection.stored_content is None:
@@ -80,6 +124,19 @@ class ListedCounterparties(Counterparties):
             await self._updater.apply(update, store.vault)
 
 
+def _resolve_named_banks(context: SetupContext) -> set[int]:
+    """Return the ids of the other banks in `banks`, and report each unknown name."""
+    banks, named = context.wallet.banks, set[int]()
+    for name in context.settings.banks:
+        if (bank := banks.find(name)) is None:
+            choices = {member.name: member for member in banks if member.id != context.bank}
+            message = f"{name!r} is not a bank of this network{suggest(name, choices)}"
+            context.file.report("banks", message)
+        elif bank.id != context.bank:
+            named.add(bank.id)
+    return named
+
+
 def check_directory(snapshot: ReadSnapshot, settings: BankSettings, member: str) -> list[Finding]:
     """Compare the directory in force with the ledger, and with the settings of bank `member`."""
     return list(_iter_findings(snapshot, settings, member))
@@ -93,7 +150,9 @@ def _iter_findings(
         message = f"It is stale: the governor published a newer one in block {latest[0]}."
         yield error_finding("directory", message, f"Put its {FILE_NAME} into {settings.exchange}.")
     elif directory is None:
-        yield ok_finding("directory", "None is published, so each bank declares its own BIC.")
+        message = "None is in force, so payments to other banks stay pending."
+        remedy = f"Ask the governor to publish one, and put it into {settings.exchange}."
+        yield warning_finding("directory", message, remedy)
     else:
         yield ok_finding("directory", f"That of block {directory.height} is in force.")
         entries = {entry.member: entry for entry in directory.listing.banks}

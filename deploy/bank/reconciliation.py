@@ -66,6 +66,8 @@ async def reconcile_bank(
     """Bring a bank in line with its `bank.toml`. `report` receives each completed change."""
     async with open_setup(file, request.password_file, report, request.ask_password) as setup:
         upgrade = await plan_bank_upgrade(setup.store)
+        if upgrade is not None:
+            await setup.counterparties.require_claimed_routes_listed()
         if request.may_change(upgrade):
             await share_rules(setup.context)
         plan = await setup.plan(reappoint=request.reappoints)

@@ -49,7 +49,7 @@ _CONTROLS: Final = {
         "only the gateway and the `payers` pay alone, and rule changes and screening decisions need "
         "a second person"
     ),
-    "directory": "the governor's directory, once published, assigns the BICs",
+    "directory": "the governor's directory assigns the BICs",
     "screening.dual_clearing": "two reviewers must sign to clear a hit",
 }
 """What every bank does. A stored file may have these settings, but only with the value true."""
@@ -130,11 +130,11 @@ class BankSettings:
     """The name that other banks and ISO 20022 responses show. Defaults to the name on the
     ledger."""
     exchange: Path = Path("exchange")
-    """The folder to which set-up writes your public bank file, and from which it reads the other
-    banks' files."""
+    """The folder to which set-up writes your public bank file, and from which it reads the
+    governor's directory and the other banks' files."""
     banks: tuple[str, ...] = ()
-    """The banks that you exchange payments with, by their names on the ledger. Set-up waits for
-    their files. If empty, every member's file in `exchange` is used.
+    """The banks that you exchange payments with, by their names on the ledger. If empty, every
+    bank in the governor's directory is paid.
     """
     database: str = ""
     """`postgresql://USER@HOST/NAME`, or `…@HOST1,HOST2/NAME` for a cluster. If empty, the services

@@ -32,8 +32,6 @@ class SetupState(Struct):
     """The generated values of each settings file, by the file's name."""
     lists: list[str] = []
     """The sanctions lists that came from bank.toml."""
-    bic_holders: dict[str, int] = {}
-    """The bank that was last paid under each eight-character BIC, even if it no longer is."""
     token_ids: dict[str, list[str]] = {}
     """By login: the id of a person's token, followed by the name, role and key that it is for."""
     removed: dict[str, str] = {}

@@ -17,11 +17,11 @@ from typing import Final, NamedTuple
 
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank import access_setup, service_settings, store_setup, token_renewal
-from tallystick.deploy.bank.counterparties import OwnFile
 from tallystick.deploy.bank.layout import BankFolder
 from tallystick.deploy.bank.ledger_plan import LedgerPlan, list_roles, plan_ledger
-from tallystick.deploy.bank.listed_banks import ListedCounterparties
+from tallystick.deploy.bank.listed_banks import Counterparties
 from tallystick.deploy.bank.monitoring_setup import share_rules
+from tallystick.deploy.bank.own_file import OwnFile
 from tallystick.deploy.bank.reserve_setup import check_reserve
 from tallystick.deploy.bank.restored_folder import check_lost_revocations, plan_removed_people
 from tallystick.deploy.bank.role_keys import TEMPORARY, RoleKeys
@@ -143,7 +143,7 @@ class SetupRun:
         context = self.context = store.context
         self.store, self._keys, self._report = store, keys, report
         self._first_changes = books_changes
-        self.counterparties = ListedCounterparties(store)
+        self.counterparties = Counterparties(store)
         self.own_file = OwnFile(store)
         self.accounts: dict[str, str] = {}
         """The id of each account that exists, by its purpose."""
@@ -167,15 +167,9 @@ class SetupRun:
         ]
         if context.settings.exchange.is_file():
             context.file.report("exchange", "must be a folder")
-        await self.counterparties.check_own_bic()
         context.file.raise_problems()
         others = await self.counterparties.plan()
         self._first_changes += others.changes
-        if not others.payable_count and not others.missing:
-            context.warn(
-                f"No other bank can be paid yet. Put their files into {context.settings.exchange}, "
-                "and repeat this command."
-            )
         if context.state.removed:
             return Plan(_describe(self._first_changes), [], [], [])
         temporary = self._keys.open_key_file(TEMPORARY) or LocalSigner.generate()
@@ -224,7 +218,7 @@ class SetupRun:
         return True
 
     async def wait_for_banks(self, missing: list[str], timeout_s: float) -> list[str]:
-        """Import the files of the `missing` banks as they arrive, and return those that did not."""
+        """Route the `missing` banks once they are listed with a file, and return the others."""
         deadline_s = time.monotonic() + timeout_s
         reported: list[str] = []
         while missing:
@@ -234,7 +228,9 @@ class SetupRun:
                 break
             if missing != reported:
                 folder, reported = self.context.settings.exchange, missing
-                self._report(f"Waiting for the files of {', '.join(missing)} in {folder}.")
+                self._report(
+                    f"Waiting for the directory entries and files of {', '.join(missing)} in {folder}."
+                )
             await asyncio.sleep(POLL_INTERVAL_S)
         return missing
 

@@ -26,9 +26,8 @@ bic = ""
 # The address at which other banks and your payment hub reach your ISO 20022 gateway.
 gateway = {gateway}
 
-# Set-up writes your public file to this folder, and reads the other banks' files from it. If you
-# name the banks, it uses only their files, and waits for them. Once the governor publishes a
-# directory there, it decides which bank has which BIC.
+# Set-up writes your public file to this folder, and reads the governor's directory from it. That
+# directory assigns each bank its BIC. If you name banks, you pay only those.
 exchange = {exchange}
 # banks = [{banks}]
 

@@ -11,7 +11,7 @@ from typing import Final
 from tallystick.common.atomic_files import create_private_file
 from tallystick.common.errors import OperationalError, require_present
 from tallystick.deploy.bank.layout import PAYEES_TOKEN, SETTINGS_FILE, BankFolder, locate_profile
-from tallystick.deploy.bank.reconciliation import SetupRequest, SetupStatus, reconcile_bank
+from tallystick.deploy.bank.reconciliation import SetupRequest, reconcile_bank
 from tallystick.deploy.bank.settings import to_login
 from tallystick.deploy.compliance.fraud_folder import read_opened_accounts
 from tallystick.deploy.credentials.token_files import read_token
@@ -121,20 +121,19 @@ async def set_up_banks(sandbox: Sandbox) -> None:
     """Set up both banks, one at a time, because Alembic's state is global to the process."""
     _write_settings(sandbox, sandbox.own, sandbox.other)
     _write_settings(sandbox, sandbox.other, sandbox.own)
-    await set_up_bank(sandbox.own, "awaiting_banks")
-    await set_up_bank(sandbox.other, "complete")
+    for bank in sandbox.own, sandbox.other:
+        await set_up_bank(bank)
     await publish_directory(sandbox)
-    await set_up_bank(sandbox.own, "complete")  # the other bank's file now exists
+    for bank in sandbox.own, sandbox.other:
+        await set_up_bank(bank)  # applies the directory
 
 
-async def set_up_bank(
-    bank: SandboxBank, expected_status: SetupStatus, signers: Sequence[KeySigner] = ()
-) -> None:
+async def set_up_bank(bank: SandboxBank, signers: Sequence[KeySigner] = ()) -> None:
     """Confirm any upgrade, because a sandbox is where a payment hub gets certified."""
     request = SetupRequest(timeout_s=0, is_hub_certified=True)
     result = await reconcile_bank(bank.folder, request, _ignore_report, lambda *_: signers)
     context = result.setup.context
-    if result.status != expected_status or context.file.problems:
+    if result.status != "complete" or context.file.problems:
         details = " ".join([*context.file.problems, *context.warnings])
         raise OperationalError(f"the set-up of {bank.name} ended as {result.status}: {details}")
 

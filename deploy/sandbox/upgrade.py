@@ -8,8 +8,10 @@ from tallystick.deploy.bank.settings import to_login
 from tallystick.deploy.bank.upgrade_step import require_confirmed_bank
 from tallystick.deploy.founding.party_folder import PartyFolder
 from tallystick.deploy.local_network.network_init import OPERATOR
+from tallystick.deploy.sandbox.directory import publish_directory
 from tallystick.deploy.sandbox.layout import CENTRAL_BANK, PARTIES, STAFF, Sandbox, SandboxBank
 from tallystick.deploy.sandbox.provisioning import STEP_S_MAX, require_settlement, set_up_bank
+from tallystick.services.iso.directory.signed_file import FILE_NAME
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.required_level import REQUIRED_LEVEL
 from tallystick.wallet.core.upgrade_readiness import ReadyAnswer, to_readiness_responses
@@ -25,7 +27,9 @@ async def upgrade_sandbox(sandbox: Sandbox, report: Callable[[str], None]) -> No
         except OperationalError:  # set-up reports any other cause again
             report(f"Upgrading {bank.name} to this release…")
             await _raise_level(sandbox)
-            await set_up_bank(bank, "complete", _open_staff_keys(bank))
+            if not (sandbox.folder / "exchange" / FILE_NAME).exists():  # 0.5.0 published none
+                await publish_directory(sandbox)
+            await set_up_bank(bank, _open_staff_keys(bank))
 
 
 async def _raise_level(sandbox: Sandbox) -> None:

@@ -92,7 +92,7 @@ async def _approve_gateways(folder: Path, confirm: Callable[[list[str]], None]) 
     from tallystick.deploy.bank.setup_run import open_setup
 
     async with open_setup(folder, None, lambda _: None) as setup:
-        moves = await setup.counterparties.plan_moves()
+        moves = (await setup.counterparties.plan()).changes
         confirm([move.description for move in moves])
         await setup.apply_changes(moves)
         for warning in setup.context.warnings:

@@ -175,7 +175,6 @@ class LocalGateway:
             "password": "password",
             "valid_for_s": valid_for_s,
             "safe_refunds": True,
-            "directory": True,
             "may_wait": True,
             "hold_back_hits": True,
             "request_approval": True,

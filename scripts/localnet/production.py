@@ -52,6 +52,16 @@ _EARLIER_SWITCHES: Final[dict[str, object]] = {"four_eyes": True, "safe_refunds"
 """An earlier release has these controls only if `bank.toml` asks for them."""
 
 
+def publish_directory(consortium: Consortium) -> None:
+    """Let the governor list every party that has a gateway."""
+    governor = consortium.parties[CENTRAL_BANK]
+    folders = (BankFolder(party.folder) for party in consortium.parties.values())
+    entries = (build_entry(folder) for folder in folders if folder.gateway_config.exists())
+    (governor.folder / "directory.toml").write_text(format_entries(entries))
+    command = "directory", "publish", "directory.toml", "--exchange=../exchange", "--yes"
+    governor.run(*command, "--as", CENTRAL_BANK)
+
+
 @dataclass(slots=True)
 class ProductionNetwork:
     """Call `found` and then `start_banks`, and finally `stop`."""
@@ -139,7 +149,7 @@ class ProductionNetwork:
     def start_unfunded_banks(
         self, settings: Mapping[str, object] | None = None, lists: Mapping[str, Path] | None = None
     ) -> None:
-        uses_directory = self.consortium.python == sys.executable  # an upgraded network has none
+        uses_directory = self.consortium.python == sys.executable  # or the upgrade publishes it
         defaults: dict[str, object] = {"banks": []} if uses_directory else _EARLIER_SWITCHES
         values = {bank.name: {**defaults, **(settings or {})} for bank in self.banks}
         if self.has_third_bank:
@@ -164,12 +174,7 @@ class ProductionNetwork:
         self._for_each_bank(lambda bank: bank.wait_until_ready())
 
     def publish_directory(self) -> None:
-        """Let the governor list every party that has a gateway."""
-        folders = (BankFolder(party.folder) for party in self.consortium.parties.values())
-        entries = (build_entry(folder) for folder in folders if folder.gateway_config.exists())
-        (self.central_bank.folder / "directory.toml").write_text(format_entries(entries))
-        command = "directory", "publish", "directory.toml", "--exchange=../exchange", "--yes"
-        self.central_bank.run(*command, "--as", CENTRAL_BANK)
+        publish_directory(self.consortium)
 
     def wait_for_directory(self, banks: Iterable[ProductionBank]) -> None:
         height = read_directory(self.consortium.folder / "exchange" / FILE_NAME).height

@@ -94,6 +94,8 @@ def set_up_banks(network: ProductionNetwork) -> None:
 
     with ThreadPoolExecutor() as pool:
         list(pool.map(set_up, network.banks))
+        network.publish_directory()
+        list(pool.map(ProductionBank.run_setup, network.banks))  # no pod has the exchange folder
     for bank in network.banks:
         network.fund(bank, "1000.00")
 

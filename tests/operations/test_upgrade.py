@@ -145,6 +145,11 @@ class Upgrade:
         for party in self.validators:
             party.wait_for_level(NEWEST)
 
+    def publish_directory(self) -> None:
+        with pytest.raises(ScriptError, match=r"directory\s+publish"):
+            self.confirm(self.network.bank_a)
+        self.network.publish_directory()
+
     def show_plan(self, bank: ProductionBank) -> None:
         result = bank.query("bank", "setup", "--yes", exit_code=UNCONFIRMED)
         assert result["status"] == "awaiting_confirmation"
@@ -229,6 +234,7 @@ def upgrade_one_at_a_time(folder: Path, old_python: str) -> None:
             upgrade.restart_nodes([party])
             upgrade.pay(f"node of {party.name}", ["Invoice"])
             party.run("node", "status", "--config", "node/node.toml")
+        upgrade.publish_directory()
         bank_a, bank_b, bank_c = traffic.network.banks
         for bank in bank_a, bank_b, bank_c:
             upgrade.plan_beside_old_services(bank)
@@ -265,6 +271,8 @@ def upgrade_all_at_once(folder: Path, old_python: str, release: Release) -> None
         for bank in banks:
             if "instant" in release.unknown_settings:
                 bank.edit_settings(lambda text: f"instant = true\n{text}")
+        upgrade.publish_directory()
+        for bank in banks:
             upgrade.show_plan(bank)
             upgrade.confirm(bank)
         for bank in banks:

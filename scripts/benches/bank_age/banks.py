@@ -21,7 +21,7 @@ from benches.ledger_age.usage import Usage, kill_process_tree, measure_command, 
 from localnet.consortium import Consortium, Party
 from localnet.errors import ScriptError
 from localnet.network import COMMAND_TIMEOUT_S, ChildProcess, http_get, tail_log, tallystick_command
-from localnet.production import CENTRAL_BANK
+from localnet.production import CENTRAL_BANK, publish_directory
 from localnet.production_bank import ProductionBank
 from localnet.releases import release_command
 from localnet.root_key_safe import RootKeySafe
@@ -61,6 +61,8 @@ def found_network(folder: Path, python: str) -> None:
         banks = [ProductionBank(consortium.parties[name], safe) for name, safe in safes.items()]
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda bank: bank.set_up(settings, {}), banks))
+            publish_directory(consortium)
+            list(pool.map(ProductionBank.run_setup, banks))
         former_peer = consortium.parties[FORMER_PEER].root_accounts[FORMER_PEER]
         for account in former_peer, *(f"../exchange/{name}.bank.json" for name in safes):
             consortium.govern("issue", account, FUNDS, "EUR")

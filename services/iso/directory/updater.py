@@ -67,7 +67,7 @@ class DirectoryUpdater:
     bank: int
     exchange: Path
     imported_files: Path
-    """The folder with the bank files that `bank setup` imported without a directory."""
+    """The folder with the bank files that release 0.6.0 or earlier routed without a directory."""
     wanted_banks: Collection[str]
     """The names of the banks to pay. If it is empty, all are paid."""
     warn: Warn

@@ -29,6 +29,7 @@ from tallystick.services.compliance.stops.gates import find_stopped_credits
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.database.queries.name_lookup import bank_name, load_parties_by_account
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.iso.directory.store import is_directory_stored
 from tallystick.services.iso.messages.bank_codes import BankCodes, is_same_bank
 from tallystick.services.iso.messages.data_subjects import bank_identifier, normalize_account
 from tallystick.services.iso.messages.payment_status import (
@@ -68,6 +69,7 @@ idle network produces a block at least once a minute.
 _BOOKS_BEHIND: Final = Verdict(
     PENDING, None, "The original payment was not found, but the books service is still catching up."
 )
+_NO_DIRECTORY: Final = Verdict(PENDING, None, "The governor's directory has not arrived yet.")
 _UNDELIVERED: Final = Verdict(PENDING, None, "The original payment has not been delivered yet.")
 _OWN_CUSTOMER: Final = gateway_rejection_status(
     "AG01",
@@ -127,6 +129,8 @@ class DirectoryRouter:
         """
         self.own_accounts: OwnAccounts | None = None
         """If set, the hub cannot return a payment to any other account."""
+        self.awaits_directory = False
+        """If set, a payment to an unknown bank is pending until the governor's first directory."""
         self._catch_up = catch_up
         self._books = books
         self._vault = vault
@@ -150,6 +154,9 @@ class DirectoryRouter:
         identifiers = {mark for target in targets for mark in _target_identifiers(target)}
         debtors = [self._debtor_identifiers(message) for message in messages]
         identifiers.update(*debtors)
+        if self.awaits_directory:  # before the entries are read, which arrive with it
+            self.awaits_directory = not await self._books.database.read(is_directory_stored)
+        is_waiting = self.awaits_directory
         directory = await self._books.run_query(self._read_directory, identifiers)
         routes = []
         for message, target, debtor_marks in zip(messages, targets, debtors, strict=True):
@@ -164,6 +171,8 @@ class DirectoryRouter:
             )
             if is_unlisted and is_internal:
                 route = _OWN_CUSTOMER
+            elif is_unlisted and is_waiting:
+                route = _NO_DIRECTORY
             if isinstance(message.content, Return):
                 bank = route.bank if isinstance(route, Route) else None
                 route = await self._books.run_query(

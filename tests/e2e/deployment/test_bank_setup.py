@@ -38,8 +38,11 @@ from tallystick.common.fallback_tokens import read_unverified_claims
 from tallystick.deploy.bank import ledger_plan, restored_folder, setup_run
 from tallystick.deploy.bank.backup import check_last_backup
 from tallystick.deploy.bank.checks import BankChecks
+from tallystick.deploy.bank.layout import BankFolder
 from tallystick.deploy.credentials.tokens import load_issuer
+from tallystick.deploy.founding.directory import format_entries
 from tallystick.deploy.founding.node_process import is_node_running
+from tallystick.deploy.sandbox.directory import build_entry
 from tallystick.network.proofs.governance_records import APPOINTMENT, LIMIT_AUTHOR, ROLE
 from tallystick.services.books.backup.sqlite_store import SqliteStore
 from tallystick.services.compliance.screening.signed_log import add_signature, list_proposals
@@ -49,7 +52,6 @@ from tallystick.services.fraud.config import query_books
 from tallystick.services.fraud.monitoring.rule_file import parse_rules
 from tallystick.services.fraud.monitoring.rule_store import RuleStore
 from tallystick.services.iso.config import load_config as load_gateway_config
-from tallystick.services.personal_data.payee_entry import bic_identifier, build_payee
 from tallystick.services.reserve.config import load_config as load_reserve_config
 from tallystick.testing import free_base_port
 from tallystick.wallet.client import Wallet
@@ -233,6 +235,14 @@ class Bank:
         assert process.returncode == 0
 
 
+def publish_directory(governor: Bank, *signing) -> None:
+    """List each bank with what its file claims."""
+    (listing := governor.root / "directory.toml").unlink(missing_ok=True)
+    options = listing, "--exchange", governor.root / "exchange", "--network", governor.folder
+    run("directory", "draft", *options, "--as", governor.name)
+    run("directory", "publish", *options, "--as", governor.name, "--yes", *signing)
+
+
 def unlock_root(bank: Bank) -> tuple[object, ...]:
     """Return the options for a generated root key that has been moved offline."""
     key = bank.root / "vault" / bank.name
@@ -268,7 +278,7 @@ class Stage(IntEnum):
     ALPHA_SET_UP = auto()
     BOTH_SET_UP = auto()
     CONNECTED = auto()
-    """Each bank has accepted the other's file."""
+    """Both banks have applied a directory that lists them."""
     PAID = auto()
     """alpha's root key is offline, and `exchange_payments` has run."""
     CHANGED = auto()
@@ -302,7 +312,9 @@ class SharedNetwork(ExitStack):
             beta.set_up("--password-file", beta.root / "password")
         if Stage.CONNECTED in steps:
             alpha.edit("# banks = [", "banks = [")
+            publish_directory(alpha)
             alpha.set_up()
+            beta.set_up()
         if Stage.PAID in steps:
             shutil.move(alpha.folder / "wallets", alpha.root / "vault")
             if stage is Stage.PAID:
@@ -435,21 +447,20 @@ def test_setup_ignores_an_altered_bank_file_and_waits_for_a_valid_one(network) -
     alpha, beta = network.prepare(Stage.BOTH_SET_UP, leaves=Stage.CONNECTED)
     original = beta.public_file.read_text()
     alpha.edit("# banks = [", "banks = [")
+    report = alpha.set_up()
+    assert "waits for the governor's directory" in str(report["warnings"])
+    assert "BANKFRPP" not in str(report["plan"])
 
-    async def plan_with_listed_bic():
-        async with setup_run.open_setup(alpha.folder, None, print) as setup:
-            store = setup.store
-            await store.replace_payees((), [build_payee("Third Bank", b"3" * 20, bic="BANKFRPP")])
-            plan = await setup.plan()
-            await store.replace_payees(await store.find_payees(bic_identifier("BANKFRPP")), [])
-            return plan.unsigned, plan.missing_banks
-
-    assert asyncio.run(plan_with_listed_bic()) == ([], ["beta"])
-    beta.public_file.write_text(original.replace("BANKFRPP", "BANKITMM"))
+    beta.public_file.write_text(original.replace('"name": "beta"', '"name": "gamma"'))
+    (listing := alpha.root / "directory.toml").write_text(
+        format_entries(build_entry(BankFolder(bank.folder)) for bank in (alpha, beta))
+    )
+    governor = "--exchange", alpha.root / "exchange", "--network", alpha.folder, "--as", "alpha"
+    run("directory", "publish", listing, *governor, "--yes")
     report = alpha.set_up(code=3)
     assert report["missing_banks"] == ["beta"]
     assert any("was altered" in warning for warning in report["warnings"])
-    threading.Timer(2, (beta.root / "exchange/attachment (1).txt").write_text, [original]).start()
+    threading.Timer(2, beta.public_file.write_text, [original]).start()
     assert alpha.set_up("--timeout", round(TIMEOUT_S))["status"] == "complete"
     beta.public_file.unlink()
     beta.public_file.symlink_to(beta.root / "password")
@@ -798,17 +809,15 @@ def test_approver_signs_changes_of_the_settlement_account(network) -> None:
 
 def test_refresh_approves_a_moved_gateway_and_nothing_else(network) -> None:
     alpha, beta = network.prepare(Stage.CHANGED)
-    password = "--password-file", beta.root / "password"
     refresh = "network", "refresh", "--network", alpha.folder, "--as=alpha", "--yes", "--json"
     beta.edit('gateway = "127.0.0.1', 'gateway = "127.0.0.2')
-    beta.edit('"BANKFRPP"', '"BANKFRPP500"')
-    beta.set_up(*password)
-    assert json.loads(run(*refresh).stdout)["changes"] == []
-    beta.edit('"BANKFRPP500"', '"BANKFRPP"')
-    beta.set_up(*password)
+    beta.set_up("--password-file", beta.root / "password")
+    assert "has not listed beta's address https://127.0.0.2:" in run(*refresh).stderr
+    publish_directory(alpha, *unlock_root(alpha))
     (change,) = json.loads(run(*refresh).stdout)["changes"]
-    assert change.startswith("beta has its gateway at https://127.0.0.2:")
+    assert change.endswith("and pay BANKFRPP.")
     assert alpha.set_up("--dry-run")["plan"] == []
+    beta.set_up()
 
 
 def test_setup_lists_unlisted_books_again(network) -> None:
@@ -858,7 +867,7 @@ def test_offline_root_key_signs_a_new_reviewer_and_a_new_asset(network) -> None:
     assert alpha.set_up()["plan"] == []
     update, endorsement, rules = beta.set_up(*beta.unlock("Carla Díaz"))["plan"]
     assert "the limit author" in endorsement
-    assert "Alpha Savings" in update
+    assert update.startswith("Apply the directory")
     assert "payments in CHF" in rules
 
 
@@ -874,19 +883,18 @@ def test_conflicting_edit_stops_setup_before_signing(network) -> None:
 
 def test_newer_bank_file_stays_in_force_until_the_bank_is_removed(network) -> None:
     alpha, beta = network.prepare(Stage.CHANGED)
-    older_file = (beta.folder / "banks/alpha.bank.json").read_bytes()
+    older_file = alpha.public_file.read_bytes()
     alpha.rename("Alpha Trust")
     alpha.set_up(*unlock_root(alpha))
     newer_file = alpha.public_file.read_bytes()
     (update,) = beta.set_up()["plan"]
-    assert "Alpha Trust" in update
+    assert update.endswith("and pay BANKDEFF.")
     alpha.public_file.write_bytes(older_file)
     assert beta.set_up()["plan"] == []
     beta.edit('banks = ["alpha"]', 'banks = ["beta"]')
-    assert beta.set_up()["plan"] == [
-        "Stop paying Alpha Trust (BANKDEFF).",
-        "Change banks in iso/iso.toml.",
-    ]
+    update, settings = beta.set_up()["plan"]
+    assert update.endswith("and pay no bank.")
+    assert settings == "Change banks in iso/iso.toml."
     alpha.public_file.write_bytes(newer_file)
     beta.edit('banks = ["beta"]', 'banks = ["alpha"]')
     beta.set_up()
@@ -894,23 +902,14 @@ def test_newer_bank_file_stays_in_force_until_the_bank_is_removed(network) -> No
 
 def test_file_cannot_claim_a_branch_of_another_banks_bic(network, monkeypatch) -> None:
     alpha, beta = network.prepare(Stage.CHANGED)
-    alpha_file = alpha.public_file.read_bytes()
-    beta.edit('banks = ["alpha"]', 'banks = ["beta"]')  # so that beta forgets alpha's file
-    beta.set_up()
+    password = "--password-file", beta.root / "password"
     beta.edit('"BANKFRPP"', '"BANKDEFF500"')
-    assert "bic: alpha has published the BIC BANKDEFF" in beta.fail_setup()
-    alpha.public_file.write_bytes(b"")
-    assert "it is empty" in str(beta.set_up("--password-file", beta.root / "password")["warnings"])
+    assert "differs from bank.toml in: bic" in str(beta.set_up(*password)["warnings"])
     with monkeypatch.context() as patch:  # a dry run must not publish rules
         patch.setattr("tallystick.deploy.bank.monitoring_setup.synchronize_directories", None)
-        report = alpha.set_up("--dry-run")
-    assert not any("BANKDEFF500" in line for line in report["plan"])
-    assert any("which is also yours" in warning for warning in report["warnings"])
-    assert any("also has the BIC" in warning for warning in report["warnings"])
-    alpha.public_file.write_bytes(alpha_file)
+        assert alpha.set_up("--dry-run")["plan"] == []
     beta.edit('"BANKDEFF500"', '"BANKFRPP"')
-    beta.edit('banks = ["beta"]', 'banks = ["alpha"]')
-    beta.set_up("--password-file", beta.root / "password")
+    beta.set_up(*password)
     alpha.set_up()
 
 

@@ -43,8 +43,8 @@ def insert_approver_key(text: str) -> str:
 
 
 @pytest.fixture(scope="module")
-def banks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Banks]:
-    """Both banks run the previous release, and bank-a has paid bank-b."""
+def unlisted_banks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Banks]:
+    """Both banks run the previous release without a directory, and bank-a has paid bank-b."""
     if reason := find_unavailable_reason() or find_release_unavailable_reason():
         pytest.skip(reason)
     python = unpack_previous_release(tmp_path_factory.mktemp("previous"))
@@ -64,6 +64,20 @@ def banks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Banks]:
         banks.run("central-bank", f"$PREVIOUS {funding}")
         assert pay(banks, 1, PREVIOUS) == "ACSC"
         yield banks
+
+
+@pytest.fixture(scope="module")
+def banks(unlisted_banks: Banks) -> Banks:
+    """The governor has listed both banks, and bank-a's previous release has applied that."""
+    publish_directory(unlisted_banks, PREVIOUS)
+    unlisted_banks.run("bank-a", PREVIOUS + SETUP)
+    return unlisted_banks
+
+
+def publish_directory(banks: Banks, prelude: str, edit: str = ":") -> None:
+    options = 'directory.toml --exchange exchange --network "$NAME" --as "$NAME"'
+    draft, publish = (f"tallystick directory {name} {options}" for name in ("draft", "publish"))
+    banks.run("central-bank", f"{prelude}{draft}\n{edit}\n{publish} --yes")
 
 
 def pay(banks: Banks, number: int, prelude: str = "") -> str:
@@ -89,6 +103,21 @@ def read_state(banks: Banks, name: str) -> tuple[dict[Path, bytes], list[tuple]]
             schemas += database.execute("SELECT sql FROM sqlite_master")
     assert schemas
     return files, schemas
+
+
+def test_plan_refuses_while_a_bank_that_is_paid_is_unlisted(unlisted_banks: Banks) -> None:
+    banks = unlisted_banks
+    before = read_state(banks, "bank-b")
+    assert "bank-a (BANKDEFF)" in banks.run("bank-b", f"{CONFIRM} 2>&1", 1)
+    publish_directory(banks, "", "sed -i '2,8d' directory.toml")  # only bank-b's entry remains
+    assert "bank-a (BANKDEFF)" in banks.run("bank-b", f"{CONFIRM} 2>&1", 1)
+    assert read_state(banks, "bank-b") == before
+
+    file = banks.path("bank-b", "bank.toml")
+    settings = file.read_text()
+    file.write_text(settings.replace('["bank-a"]', '["bank-b"]'))
+    assert "pay no bank" in banks.run("bank-b", SETUP, 3)
+    file.write_text(settings)
 
 
 def test_plan_changes_nothing_while_the_previous_release_runs(banks: Banks) -> None:

@@ -12,6 +12,7 @@ from localnet.waiting import wait_until
 from tests.operations.aged_upgrade import previous_network
 from tests.operations.aged_upgrade.previous_network import (
     BICS,
+    GOVERNOR,
     HOME,
     LISTED_NAMES,
     NEW_VENV,
@@ -99,6 +100,12 @@ class AgedUpgrade:
                 )
                 self.network.wait_for_node(party)
 
+    def publish_directory(self) -> None:
+        options = f"directory.toml --exchange exchange --network {GOVERNOR} --as {GOVERNOR}"
+        with self.measure("directory"):
+            self.network.run(f"tallystick directory draft {options}")
+            self.network.run(f"tallystick directory publish {options} --yes")
+
     def upgrade_services(self, bank: str) -> None:
         run, units = self.network.run, f"tallystick-{bank}-{{{','.join(SERVICES)}}}"
         with self.measure(f"{bank}: plan"):
@@ -169,6 +176,7 @@ def upgrade_under_traffic(upgrade: AgedUpgrade) -> None:
         traffic.wait_until_settled(traffic.send_both_ways())
         upgrade.measure_baseline("before the upgrade")
         upgrade.upgrade_nodes()
+        upgrade.publish_directory()
         for bank in BICS:
             upgrade.upgrade_services(bank)
         upgrade.upgrade_wallets()

@@ -31,6 +31,8 @@ from tallystick.services.iso.directory.watch import DirectoryWatch
 from tallystick.services.iso.interbank import bank_file
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
 from tallystick.services.iso.metrics import GatewayMetrics
+from tallystick.services.iso.payment.payment_routes import Route
+from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.personal_data.payee_directory import add_payees, list_entries
 from tallystick.services.personal_data.payee_entry import build_payee
 from tallystick.wallet.keys.signers import LocalSigner
@@ -162,6 +164,30 @@ def test_first_directory_replaces_claims_and_keeps_the_operators_other_entries(s
     scheme.deliver(scheme.sign(CENTRAL, OTHER_BIC))  # a BIC that this bank does not claim
     assert scheme.update()
     assert scheme.list_routes() == [("BANKITMM", squatter)]
+
+
+def test_claimed_bic_is_pending_without_a_directory_and_then_rejected(scheme):
+    harness = scheme.harness
+    scheme.claim(BIRCH, BIC)
+    router = DirectoryRouter(harness.books, harness.vault, ALDER, int)
+    router.awaits_directory = True
+    own_route = scheme.ledger.get_root_holder(CENTRAL).account
+    scheme.add_route(OTHER_BIC, own_route)
+
+    def resolve(bic):
+        agent = Agent(bic, None, None, None, None)
+        fields = dict.fromkeys(("covers", "debtor_account", "creditor_agent"))
+        content = Mock(spec=BankTransfer, instructed=agent, creditor=agent, **fields)
+        (route,) = harness.run(router.resolve_routes([Mock(content=content)]))
+        return route.payee if isinstance(route, Route) else (route.status, route.reason)
+
+    assert scheme.update()
+    assert [resolve(BIC), resolve(OTHER_BIC)] == [("PDNG", None), own_route]
+    (finding,) = scheme.query(check_directory, Mock(), "")
+    assert finding.severity is Verdict.WARNING
+    scheme.deliver(scheme.sign(CENTRAL, "BANKITMM"))
+    assert scheme.update()
+    assert [resolve(BIC), resolve(OTHER_BIC)] == [("RJCT", "RC04"), own_route]
 
 
 def test_governor_cannot_route_withdrawals_past_the_issuer_role(scheme, monkeypatch):
