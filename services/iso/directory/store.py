@@ -42,10 +42,6 @@ def has_directory_table(connection: Connection) -> bool:
     return inspect(connection).has_table(DIRECTORY.name)
 
 
-def is_directory_stored(connection: Connection) -> bool:
-    return connection.scalar(select(DIRECTORY.c.id)) is not None
-
-
 def read_content(connection: Connection) -> bytes | None:
     """Return the encoded directory in force. A command may call this before the migration."""
     if not has_directory_table(connection):

@@ -9,6 +9,8 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from sqlalchemy import Connection, select
+
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import (
     Account,
@@ -29,7 +31,7 @@ from tallystick.services.compliance.stops.gates import find_stopped_credits
 from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.database.queries.name_lookup import bank_name, load_parties_by_account
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.iso.directory.store import is_directory_stored
+from tallystick.services.database.tables.interbank import DIRECTORY
 from tallystick.services.iso.messages.bank_codes import BankCodes, is_same_bank
 from tallystick.services.iso.messages.data_subjects import bank_identifier, normalize_account
 from tallystick.services.iso.messages.payment_status import (
@@ -155,7 +157,7 @@ class DirectoryRouter:
         debtors = [self._debtor_identifiers(message) for message in messages]
         identifiers.update(*debtors)
         if self.awaits_directory:  # before the entries are read, which arrive with it
-            self.awaits_directory = not await self._books.database.read(is_directory_stored)
+            self.awaits_directory = not await self._books.database.read(_has_signed_directory)
         is_waiting = self.awaits_directory
         directory = await self._books.run_query(self._read_directory, identifiers)
         routes = []
@@ -333,6 +335,10 @@ def find_listed_bank(
     accounts = [entry.payee.account for mark in marks for entry in entries.get(mark, ())]
     parties = load_parties_by_account(snapshot, accounts[:1])
     return next((party.participant for party in parties.values()), None)
+
+
+def _has_signed_directory(connection: Connection) -> bool:
+    return connection.scalar(select(DIRECTORY.c.id)) is not None
 
 
 def _is_not_received(route: Route | Verdict) -> bool:
