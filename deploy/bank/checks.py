@@ -84,7 +84,6 @@ from tallystick.services.iso.commands import GatewayAdmin, open_gateway_admin
 from tallystick.services.iso.config import load_config as load_gateway
 from tallystick.services.iso.delivery.local_identity import LocalGateway
 from tallystick.services.iso.directory.store import load_directory
-from tallystick.services.iso.interbank.bank_file import read_bank_file
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
 from tallystick.services.iso.payment.free_capacity import read_free_capacity
 from tallystick.services.iso.payment.payment_lookup import describe_gap
@@ -254,10 +253,8 @@ class BankChecks:
                 return warning_finding(name, problem, advice)
             return ok_finding(name, f"Its gateway is ready at {descriptor.url}.")
 
-        files = self._folder.bank_files.glob("*.json")  # a descriptor outlives its bank file
-        listed = {read_bank_file(path).gateway.bank for path in files}
-        if signed := await admin.books.database.read(load_directory):
-            listed = {file.gateway.bank for file in signed.bank_files}
+        signed = await admin.books.database.read(load_directory)  # a descriptor outlives its entry
+        listed = {file.gateway.bank for file in signed.bank_files} if signed else set()
         known = {name: card.bank for card, name in await admin.known() if card.bank in listed}
         findings = list(await asyncio.gather(*(check(bank, name) for name, bank in known.items())))
         findings += [
@@ -266,7 +263,7 @@ class BankChecks:
             if name.casefold() not in map(str.casefold, known)
         ]
         if all(finding.severity is not Verdict.OK for finding in findings):
-            advice = f"Exchange bank files with another bank, and run: {self._setup}"
+            advice = f"Get a directory that lists another bank, and run: {self._setup}"
             advice = "See the warnings above." if findings else advice
             findings.append(error_finding("gateways", "No other bank can be paid.", advice))
         return findings

@@ -167,14 +167,16 @@ class IsoConfig:
     """
     withdrawal_bic: str = ""
     """An issuer's withdrawal BIC. A pacs.009 for it must pay the holder of the `issuer` role."""
-    directory: bool = True
-    """Must be true or absent. The gateway applies the governor's signed participant directory."""
+    directory: bool | None = None
+    """Must be true or absent. True, as `bank setup` writes it, means that the routes come from the
+    governor's directory, so a payment to an unknown bank is `PDNG` until the first one arrives.
+    """
     exchange: Path = Path("../exchange")
     """The folder in which directory.json and the banks' files arrive."""
     banks: tuple[str, ...] = ()
     """The names of the banks to pay. If empty, every listed bank is paid."""
     imported_bank_files: Path = Path("../banks")
-    """The copies that `bank setup` has imported, whose routes it replaces."""
+    """The bank files that releases up to 0.6.0 imported. The directory replaces their routes."""
 
     @property
     def limits(self) -> LimitTable:

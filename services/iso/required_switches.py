@@ -37,11 +37,12 @@ SWITCH_EFFECTS: Final[Mapping[str, str]] = {
         "banks must exchange descriptors with `iso descriptor` and `iso trust`."
     ),
     "directory": (
-        "Once the governor has published a participant directory, the gateway routes payments by "
-        "it, so a payment to a bank that it omits gets RJCT RC04."
+        "Only the governor's participant directory and your own payee entries route payments, so a "
+        "payment to any other bank gets RJCT RC04. With a bank.toml or `directory = true`, it is "
+        "PDNG until the first directory arrives."
     ),
 }
-"""Each switch's effect on a hub that has run without it. The last two are true if absent."""
+"""Each switch's effect on a hub that has run without it. The last two may be absent."""
 
 _REMEDY: Final = (
     "With a bank.toml, run `tallystick bank setup`, which shows the upgrade plan. Otherwise "
@@ -51,8 +52,8 @@ _REMEDY: Final = (
 
 
 def find_missing_switches(config: object) -> list[str]:
-    """Return the switches of an `IsoConfig` that are not true, in the table's order."""
-    return [name for name in SWITCH_EFFECTS if not getattr(config, name)]
+    """Return the switches of an `IsoConfig` that are false, in the table's order."""
+    return [name for name in SWITCH_EFFECTS if getattr(config, name) is False]
 
 
 def find_switch_errors(config: object) -> list[str]:

@@ -194,6 +194,7 @@ async def _assemble_gateway(
     routing = DirectoryRouter(
         books, vault, bank, unix_ms, writer.agent, config.bank_codes, catch_up
     )
+    routing.awaits_directory = bool(config.directory)
     routing.own_accounts = None if config.fund_customer_returns else own_accounts
     statuses = OfferStatuses(books, offers, writer)
     inquiries, processor = _build_message_handlers(
