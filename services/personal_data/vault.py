@@ -451,14 +451,19 @@ class Vault:
         """
         return _compute_tokens(self.get_search_secrets(), text, purpose)
 
+    def fetch_search_tokens(self, texts: Iterable[str], purpose: str) -> dict[bytes, str]:
+        """Return these texts by each of their search tokens.
+
+        It bypasses the cache, so it includes a secret that another process has just begun to use.
+        """
+        secrets = self.keys.read(_read_search_secrets)
+        return {token: text for text in texts for token in _compute_tokens(secrets, text, purpose)}
+
     def get_search_secrets(self) -> tuple[bytes, ...]:
         """Return the secrets of the search tokens, newest first."""
         cache = self._get_cache()
         if not cache.secrets:
-            query = select(SECRETS.c.secret).order_by(SECRETS.c.number.desc())
-            cache.secrets = self.keys.read(
-                lambda connection: tuple(connection.execute(query).scalars())
-            )
+            cache.secrets = self.keys.read(_read_search_secrets)
         return cache.secrets
 
     def clear_cache(self) -> None:
@@ -515,6 +520,10 @@ class Vault:
             cache.ciphers.clear()
         cache.keys.update(keys)
         return [_derive_cipher(cache, keys, group) for group in groups]
+
+
+def _read_search_secrets(connection: Connection) -> tuple[bytes, ...]:
+    return tuple(connection.scalars(select(SECRETS.c.secret).order_by(SECRETS.c.number.desc())))
 
 
 def _compute_tokens(secrets: Sequence[bytes], text: str, purpose: str) -> tuple[bytes, ...]:

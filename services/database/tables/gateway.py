@@ -149,6 +149,37 @@ LEGACY_ORDERS: Final = Table(
 """
 Index("iso_legacy_orders_file", LEGACY_ORDERS.c.file_key, LEGACY_ORDERS.c.position)
 
+ORDER_TOKENS: Final = Table(
+    "iso_order_tokens",
+    STORE,
+    Column("message", NUMBER, primary_key=True, autoincrement=False),
+    Column("token", LargeBinary, nullable=False),
+    Column("file_key", LargeBinary, nullable=False),
+    Column("position", Integer, nullable=False),
+    Column("has_claim", Boolean, nullable=False),
+    info={"owner": "iso"},
+)
+"""Customer orders without a UETR (`order_tokens`). A row is deleted with its message.
+
+- `token`: the search token of the order's accounts, end-to-end id, amount and date.
+- `file_key`, `position`: as in `LEGACY_ORDERS`.
+- `has_claim`: whether the order has been allowed to pay (`order_claims`).
+"""
+Index("iso_order_tokens_token", ORDER_TOKENS.c.token)
+
+ORDER_BACKFILL: Final = Table(
+    "iso_order_backfill",
+    STORE,
+    Column("next_message", NUMBER, primary_key=True, autoincrement=False),
+    Column("newest_ms", NUMBER, nullable=False),
+    info={"owner": "iso"},
+)
+"""One row while the orders of an earlier release lack their tokens (`order_backfill`).
+
+- `next_message`: the highest number in `MESSAGES` that has not been examined.
+- `newest_ms`: when that release received its last message.
+"""
+
 ALLOWANCES: Final = Table(
     "iso_allowances",
     STORE,

@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Sequence
 
 from tallystick.network.iso20022.messages import Message
-from tallystick.services.iso.messages.message_ids import derive_file_key
+from tallystick.services.iso.messages.message_ids import derive_file_key, get_uetr
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.payment.duplicate_check import LOOKUP_TIMEOUT_S, DuplicateCheck
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
@@ -20,6 +20,7 @@ from tallystick.services.iso.status.comparison import Rival, get_id_status
 from tallystick.services.iso.status.lookups import Lookup, MarkerUse, PaymentUse, Unknown, get_note
 from tallystick.services.iso.status.markers import FileClaim
 from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.order_claims import claim_orders
 from tallystick.services.iso.store.order_files import payments_hash
 from tallystick.services.iso.store.stored_messages import decrypt_messages
 from tallystick.services.personal_data.vault import Vault
@@ -65,10 +66,11 @@ class FileClaims:
     async def claim_msg_ids(
         self, payments: Sequence[tuple[message_store.MessageRow, Message]]
     ) -> dict[int, Rival | Verdict]:
-        """Reserve on the ledger the `MsgId` of each file that these payment orders came from.
+        """Reserve on the ledger the `MsgId` of each file that these payment orders came from, and
+        then take the claim of each order without a UETR (`order_claims`).
 
         Returns:
-            By message number, the rival or the PDNG of each order that must not be paid.
+            By message number, the rival or the status of each order that must not be paid.
         """
         file_keys = {
             row.number: derive_file_key(message) for row, message in payments if message.order
@@ -84,7 +86,14 @@ class FileClaims:
                 stopped[claim.id] = get_id_status(lookup)
             elif _is_other_file(lookup, claim):
                 stopped[claim.id] = Rival.FILE
-        return {number: stopped[key] for number, key in file_keys.items() if key in stopped}
+        obstacles = {number: stopped[key] for number, key in file_keys.items() if key in stopped}
+        if orders := [
+            row
+            for row, message in payments
+            if message.order and get_uetr(message) is None and row.number not in obstacles
+        ]:
+            obstacles |= await self._database.write_durably(claim_orders, self._vault, orders)
+        return obstacles
 
     async def _load_claims(self, keys: set[bytes]) -> list[FileClaim]:
         """Return the claims of the stored files with these keys.

@@ -18,6 +18,8 @@ from tallystick.services.database.tables.gateway import MESSAGES, SearchTokens, 
 from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
 from tallystick.services.iso.store import interbank_store
+from tallystick.services.iso.store.order_backfill import backfill_orders, is_backfill_complete
+from tallystick.services.iso.store.order_tokens import compute_order_token, replace_order_tokens
 from tallystick.services.iso.store.search_tokens import (
     NO_TOKENS,
     compute_search_tokens,
@@ -58,6 +60,8 @@ class MessageIndexer:
 
         The tokens that only status requests need come last, because payments wait for the others.
         """
+        while not await self.database.read(is_backfill_complete):
+            await self.database.write(backfill_orders, self.vault)
         for table in _TABLES:
             token = table.c.transaction_token
             while not await self.database.read(is_index_complete, token):
@@ -135,10 +139,15 @@ def _index_batch(
     """Write the tokens of up to `BATCH_ROWS` matching messages, and return their keys."""
     query = select(table.c.key).where(condition).order_by(order).limit(BATCH_ROWS)
     keys = list(connection.scalars(query))
-    tokens = _compute_tokens(connection, vault, table, keys)
-    if tokens:
-        values = [{"row_key": key, **pair._asdict()} for key, pair in tokens.items()]
+    messages = _read_messages(connection, vault, table, table.c.key.in_(keys))
+    values = [
+        {"row_key": key, **compute_search_tokens(vault, message)._asdict()}
+        for key, message in messages.items()
+    ]
+    if values:
         connection.execute(update(table).where(table.c.key == bindparam("row_key")), values)
+    orders = {key: compute_order_token(vault, message) for key, message in messages.items()}
+    replace_order_tokens(connection, {key: token for key, token in orders.items() if token})
     return keys
 
 

@@ -33,6 +33,7 @@ from tallystick.services.database.tables.gateway import (
     IS_REPORT,
     IS_URGENT,
     MESSAGES,
+    ORDER_TOKENS,
     State,
 )
 from tallystick.services.iso.store.message_numbers import (
@@ -49,6 +50,7 @@ from tallystick.services.iso.store.message_queries import (
     select_claimable,
     select_due,
 )
+from tallystick.services.iso.store.order_tokens import add_order_tokens
 from tallystick.services.iso.store.stored_messages import (
     NewMessage,
     decrypt_intact,
@@ -179,6 +181,8 @@ def add_messages(
             raise KeyTaken("another gateway instance is storing the same message") from None
         links = ((person, message.key) for message in messages for person in message.people)
         link_records(connection, KIND, links)
+        orders = {message.key: message.order_token for message in messages if message.order_token}
+        add_order_tokens(connection, orders)
 
 
 def release_file(connection: Connection, file: int, due_ms: int, count: int | None = None) -> int:
@@ -234,7 +238,7 @@ def delete_messages(connection: Connection, keys: Sequence[bytes]) -> None:
     for chunk in _iter_chunks(keys):
         message_numbers = select(MESSAGES.c.number).where(MESSAGES.c.key.in_(chunk))
         connection.execute(delete(ANSWERS).where(ANSWERS.c.message.in_(message_numbers)))
-        connection.execute(delete(MESSAGES).where(MESSAGES.c.key.in_(chunk)))
+        _delete_rows(connection, chunk)
     unlink_records(connection, KIND, keys)
 
 
@@ -542,7 +546,14 @@ def _delete_unreleased(connection: Connection, *conditions: ColumnElement[bool])
         if not keys:
             return
         unlink_records(connection, KIND, keys)
-        connection.execute(delete(MESSAGES).where(MESSAGES.c.key.in_(keys)))
+        _delete_rows(connection, keys)
+
+
+def _delete_rows(connection: Connection, keys: Sequence[bytes]) -> None:
+    """Delete messages, and then their order tokens, including any that were added meanwhile."""
+    statement = delete(MESSAGES).where(MESSAGES.c.key.in_(keys)).returning(MESSAGES.c.number)
+    row_numbers = connection.scalars(statement).all()
+    connection.execute(delete(ORDER_TOKENS).where(ORDER_TOKENS.c.message.in_(row_numbers)))
 
 
 def _iter_chunks(values: Iterable[T]) -> Iterator[list[T]]:

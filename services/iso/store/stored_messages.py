@@ -21,6 +21,7 @@ from tallystick.services.iso.messages.message_ids import (
     derive_message_key,
     is_payment_message,
 )
+from tallystick.services.iso.store.order_tokens import OrderToken, compute_order_token
 from tallystick.services.iso.store.search_tokens import compute_search_tokens
 from tallystick.services.personal_data.vault import CorruptRecord, PersonId, Vault
 
@@ -58,6 +59,7 @@ class NewMessage:
     sealed: bytes
     tokens: SearchTokens
     is_urgent: bool
+    order_token: OrderToken | None
 
 
 def encrypt_messages(
@@ -78,6 +80,7 @@ def encrypt_messages(
             data,
             compute_search_tokens(vault, message),
             is_urgent(message),
+            compute_order_token(vault, message),
         )
         for message, subject_ids, data in zip(messages, subjects, sealed, strict=True)
     ]

@@ -392,6 +392,25 @@ async def test_reused_msgid_is_rejected_after_restore(net, gateway_dir, amounts)
     assert await fetch_payee_balance(net) == balance + 3_00
 
 
+async def test_corrected_file_pays_only_the_correction_also_after_restore(net, gateway_dir):
+    empty_backup, balance = back_up_store(gateway_dir), await fetch_payee_balance(net)
+    first, corrected, repeated = (
+        build_customer_file(uuid.uuid4().hex, "9.00", "5.00") for _ in range(3)
+    )
+    head, _, tail = first.rpartition("BANKFRPP")
+    first = f"{head}UNKNFRPP{tail}"
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(first) == ["ACSC", "RJCT RC04"]
+        assert await hub.answers(corrected) == ["ACSC", "RJCT DU03"]
+        assert "needs its own EndToEndId" in "".join(hub.responses)
+    restore_store(empty_backup)
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(first) == ["ACSC", "RJCT RC04"]
+        assert await hub.answers(corrected) == ["ACSC", "RJCT DU03"]
+        assert await hub.answers(repeated) == ["RJCT DU03"] * 2
+    assert await fetch_payee_balance(net) == balance + 14_00
+
+
 async def test_reused_msgid_accepted_during_outage_pays_nothing(net, gateway_dir, monkeypatch):
     async def report_unreachable(_, ids, account=None):
         return dict.fromkeys(ids, Unavailable("No node responds."))
