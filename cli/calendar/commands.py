@@ -23,7 +23,11 @@ from tallystick.wallet.core.calendar_renewal import Renewal, plan_renewal
 from tallystick.wallet.core.holiday_file import HolidayFile, parse_holidays, read_holiday_file
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.payment_table import read_tables
-from tallystick.wallet.core.queue_description import build_day_document, format_day_table
+from tallystick.wallet.core.queue_description import (
+    build_day_document,
+    describe_calendar_end,
+    format_day_table,
+)
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.tabular.typed_times import DateOrder, parse_date, parse_duration
 from tallystick.wallet.transport.network_file import read_size_limited_file
@@ -114,15 +118,20 @@ def show(
             "time_ms": calendar.time_ms,
             "phase": calendar.phase.value,
             "business_date": today,
+            "ends_closed": calendar.record.ends_closed,
             "days": [build_day_document(day) for day in calendar.days],
         }
         show_json(document)
         return
     phase = calendar.phase.value.replace("_", " ").replace("cutoff", "cut-off")
     state_text = f"{phase}, business date {today}" if today else "settles around the clock"
+    if calendar.has_run_out:
+        state_text = "closed until its calendar is renewed"
     typer.secho(f"{asset}: {state_text}, as of block {calendar.height}", bold=True)
     if calendar.days:
         typer.echo("\n".join(format_day_table(calendar.days, time_zone)))
+        ends_closed = calendar.record.ends_closed
+        typer.echo(describe_calendar_end(asset, calendar.days[-1], ends_closed=ends_closed))
 
 
 @app.command("set")
@@ -134,7 +143,7 @@ def set_(
         typer.Option("--from", metavar="DATE", help="Default: the first date that has not opened."),
     ] = "",
     last: Annotated[
-        str, typer.Option("--until", metavar="DATE", help="Default: after 128 business days.")
+        str, typer.Option("--until", metavar="DATE", help="Default: after 127 business days.")
     ] = "",
     replace: Annotated[
         bool, typer.Option("--replace", help="Remove the days before --from and after --until.")
@@ -147,8 +156,9 @@ def set_(
 ) -> None:
     """Generate an asset's business day calendar from local opening hours, then show and sign it.
 
-    Only the business days between --from and --until are replaced. The asset's issuer or the
-    network's governor must sign the change.
+    Only the business days between --from and --until are replaced. After the last business day, the
+    asset stays closed until you renew the calendar. The asset's issuer or the network's governor
+    must sign the change.
     """
 
     async def renew_calendar(wallet: Wallet) -> Outcome:
@@ -273,10 +283,7 @@ def _describe_renewal(
     if renewal.refusal:
         lines.append(f"This cannot be signed: {renewal.refusal}, or {_REPLACE_HINT}.")
     else:
-        end = date_from_number(renewal.days[-1].date)
-        lines.append(
-            f"Unless you renew the calendar, {asset} settles around the clock after {end}."
-        )
+        lines.append(describe_calendar_end(asset, renewal.days[-1], ends_closed=True))
     fields: dict[str, object] = {"days": list(map(build_day_document, renewal.new))}
     fields |= {key: list(map(str, dates)) for key, _, dates in changes}
     return _Preview(lines, fields | {"skipped_rows": holidays.titles, "refusal": renewal.refusal})

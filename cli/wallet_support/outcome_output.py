@@ -18,6 +18,7 @@ from tallystick.cli.wallet_support.output import (
 )
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.network.proofs.aml_findings import DECISIONS, FIRST_CONTROL_RULE
+from tallystick.network.proofs.business_calendar import omit_end_day
 from tallystick.network.proofs.governance_records import SCORE_MAX
 from tallystick.network.proofs.outcome_checks import moved_amount
 from tallystick.network.proofs.payment_details import ACTION_RESULTS, uetr_from_id
@@ -177,7 +178,7 @@ def build_payment_document(
             "signed_by": [witness.key.hex() for witness in transaction.witnesses],
         }
     if isinstance(transaction, SetCalendar):
-        days = list(map(build_day_document, transaction.days))
+        days = list(map(build_day_document, omit_end_day(transaction.days)))
         heading = describe_queue_change(transaction)[0]
         return document | {"changes": [heading], "days": days}
     if isinstance(transaction, ManageQueue | ExtendDay):

@@ -220,11 +220,21 @@ NODE_ALARMS: Final = (
     AlertRule(
         "CalendarRunsOut",
         Severity.TICKET,
-        "max by (namespace, network, asset) (tallystick_calendar_remaining_seconds) < 14 * 86400",
+        "max by (namespace, network, asset) (tallystick_calendar_remaining_seconds) "
+        "< 28 * 86400 >= 4 * 86400",
         0,
-        "The business day calendar of {{ $labels.asset }} runs out within 14 days",
-        "It ends in {{ $value | humanizeDuration }}. After that, the asset has no cut-offs and no "
-        "close.",
+        "The business day calendar of {{ $labels.asset }} runs out within 28 days",
+        "It ends in {{ $value | humanizeDuration }}. After that, the asset stays closed until the "
+        "calendar is renewed.",
+    ),
+    AlertRule(
+        "CalendarEnds",
+        Severity.PAGE,
+        "max by (namespace, network, asset) (tallystick_calendar_remaining_seconds) < 4 * 86400",
+        0,
+        "The business day calendar of {{ $labels.asset }} runs out within 4 days, or has run out",
+        "It has {{ $value | humanizeDuration }} left. After that, banks cannot pay each other in "
+        "this asset until the calendar is renewed.",
     ),
     AlertRule(
         "LogLinesLost",

@@ -34,10 +34,11 @@ def _iter_problems(snapshot: ReadSnapshot, settings: BankSettings) -> Iterator[t
 
 
 def has_closed_hours(calendar: CalendarRecord, now_ms: int) -> bool:
-    """Return whether a calendar will stop customer payments at any time from now on."""
-    days = calendar.days[calendar.closed_by(now_ms) :]
+    """Return whether a calendar stops customer payments now or during its planned days."""
+    days = calendar.planned_days[calendar.closed_by(now_ms) :]
     return (
-        any(day.open_ms > max(now_ms, calendar.from_ms) for day in days[:1])
+        calendar.has_run_out(now_ms)
+        or any(day.open_ms > max(now_ms, calendar.from_ms) for day in days[:1])
         or any(day.customer_cutoff_ms < day.close_ms for day in days)
         or any(day.close_ms < following.open_ms for day, following in pairwise(days))
     )

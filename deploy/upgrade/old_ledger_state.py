@@ -1,4 +1,4 @@
-"""Finds what an older protocol level left on the ledger that raising the level did not correct."""
+"""Finds what an older protocol level or release left on the ledger that no upgrade corrects."""
 
 from collections.abc import Awaitable, Callable
 from typing import Final
@@ -7,6 +7,10 @@ from sqlalchemy import func, select
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import ParticipantId
+from tallystick.services.database.queries.business_dates import (
+    find_assets_with_calendar,
+    load_current_calendar,
+)
 from tallystick.services.database.queries.protocol_upgrades import find_upgrade_position
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.wallet.client import Wallet
@@ -29,6 +33,10 @@ _OLD_HOLDS: Final = (
     "payments have been held since before level 8",
     "Clearing a sanctions hit does not settle such a payment, so reviewers must also release it.",
 )
+_OPEN_ENDED_CALENDAR: Final = (
+    "an asset will settle around the clock when its calendar runs out",
+    "Once every bank has upgraded, its issuer must renew it with `tallystick calendar set`.",
+)
 
 
 async def describe_old_ledger_state(wallet: Wallet, books: Books, bank: ParticipantId) -> list[str]:
@@ -42,6 +50,7 @@ async def describe_old_ledger_state(wallet: Wallet, books: Books, bank: Particip
         _AVOIDABLE_RULES: lambda: render_avoidable_rules_fix(wallet),
         _RECOVERED_KEYS: has_recovered_keys,
         _OLD_HOLDS: lambda: books.run_query(_count_old_holds, bank),
+        _OPEN_ENDED_CALENDAR: lambda: books.run_query(_has_open_ended_calendar),
     }
     paragraphs = []
     for (condition, remedy), check in checks.items():
@@ -52,6 +61,15 @@ async def describe_old_ledger_state(wallet: Wallet, books: Books, bank: Particip
             cause = (error.detail if isinstance(error, Refused) else error.message).rstrip(".")
             paragraphs.append(f"It is unknown whether {condition} ({cause}). If so: {remedy}")
     return paragraphs
+
+
+def _has_open_ended_calendar(snapshot: ReadSnapshot) -> bool:
+    assets = find_assets_with_calendar(snapshot)
+    calendars = (load_current_calendar(snapshot, asset) for asset in assets)
+    return any(
+        snapshot.as_of.time_ms < calendar.until_ms and not calendar.ends_closed
+        for calendar in calendars
+    )
 
 
 def _count_old_holds(snapshot: ReadSnapshot, bank: ParticipantId) -> int:

@@ -3,9 +3,14 @@
 A calendar is in force from the opening of its first day until the close of its last. Outside that
 period, and without a calendar, the asset settles around the clock.
 `tallystick.contracts.queues.calendars` maintains the record.
+
+The SDK ends every calendar with `END_DAY`. After the last planned day, the ledger waits for that
+day to open, so the asset stays closed until the calendar is renewed or cleared. Ledger rules treat
+it like any other day. Code that shows days or chooses one must use the planned days.
 """
 
 from bisect import bisect_right
+from collections.abc import Iterable
 from enum import Enum
 from operator import attrgetter
 from typing import Annotated, Final, Literal
@@ -20,6 +25,12 @@ from tallystick.network.wire.transactions import NO_ACCOUNT, Bytes20, Bytes32, H
 from tallystick.network.wire.transactions.queues import BusinessDay, ExtendDay, find_calendar_error
 
 CALENDAR: Final = b"calendar/"
+
+_END_MS: Final = 253_402_128_000_000
+END_DAY: Final = BusinessDay(9999_12_30, _END_MS, _END_MS + 1, _END_MS + 1, _END_MS + 1)
+"""The day that keeps an asset closed after its last planned day. It opens at midnight UTC."""
+PLANNED_DAYS_MAX: Final = bounds.CALENDAR_DAYS_MAX - 1
+"""The most business days that fit into one calendar change beside `END_DAY`."""
 
 _DIGEST: Final = Tag(b"tallystick/calendar")
 _CLOSE: Final = attrgetter("close_ms")
@@ -58,6 +69,33 @@ class CalendarRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
     def until_ms(self) -> int:
         """The time at which the calendar ends, or 0 if it has no days."""
         return self.days[-1].close_ms if self.days else 0
+
+    @property
+    def planned_days(self) -> tuple[BusinessDay, ...]:
+        """The business days without `END_DAY`."""
+        return omit_end_day(self.days)
+
+    @property
+    def planned_until_ms(self) -> int:
+        """The close of the last planned day, or 0 if there is none."""
+        return max((day.close_ms for day in self.planned_days), default=0)
+
+    @property
+    def ends_closed(self) -> bool:
+        """Whether the asset stays closed after the last planned day.
+
+        It does not if the calendar was cleared, or was last set by release 0.6.0 or earlier.
+        """
+        return self.days[-1:] == (END_DAY,)
+
+    def has_run_out(self, time_ms: int) -> bool:
+        """Return whether the asset is closed at `time_ms` until its calendar is renewed."""
+        return self.day_at(time_ms) == END_DAY
+
+    def planned_day_at(self, time_ms: int) -> BusinessDay | None:
+        """Like `day_at`, but also return None once the calendar has run out."""
+        day = self.day_at(time_ms)
+        return None if day == END_DAY else day
 
     def closed_by(self, time_ms: int) -> int:
         """Return how many of the calendar's business days have closed by `time_ms`."""
@@ -103,6 +141,11 @@ CALENDAR_RECORD: Final = Codec(CalendarRecord, bytes_max=8_192)
 
 NO_CALENDAR: Final = CalendarRecord(1, 0, (), 0, NO_ACCOUNT, ZERO)
 """Stands for a missing record."""
+
+
+def omit_end_day(days: Iterable[BusinessDay]) -> tuple[BusinessDay, ...]:
+    """Return the days other than `END_DAY`."""
+    return tuple(day for day in days if day != END_DAY)
 
 
 def calendar_key(asset: str) -> bytes:

@@ -9,7 +9,12 @@ from collections.abc import Callable, Iterator
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from tallystick.network.proofs.business_calendar import CALENDAR_RECORD, calendar_key
+from tallystick.network.proofs.business_calendar import (
+    CALENDAR_RECORD,
+    NO_CALENDAR,
+    CalendarRecord,
+    calendar_key,
+)
 from tallystick.network.proofs.governance_records import ASSETS, ASSETS_KEY
 from tallystick.network.proofs.queue_records import netting_codec, netting_key
 from tallystick.node.api.ports import Ledger
@@ -56,7 +61,8 @@ def _build_queue_gauges(reader: Ledger, assets: list[str]) -> Iterator[Metric]:
     )
     calendar_gauge = GaugeMetricFamily(
         "tallystick_calendar_remaining_seconds",
-        "Block time until the asset's calendar runs out. +Inf if it has no further business day.",
+        "Block time until the asset's last business day closes. 0 while the asset then stays "
+        "closed, and +Inf if it settles around the clock.",
         labels=["asset"],
     )
     for asset in assets:
@@ -66,7 +72,13 @@ def _build_queue_gauges(reader: Ledger, assets: list[str]) -> Iterator[Metric]:
         queued_gauge.add_metric([asset], sum(debtor.payments for debtor in debtors))
         oldest_ms = min([reader.time_ms, *(debtor.oldest_ms for debtor in debtors)])
         oldest_gauge.add_metric([asset], (reader.time_ms - oldest_ms) / 1_000)
-        until_ms = CALENDAR_RECORD.decode_trusted(calendar).until_ms if calendar else 0
-        remaining_ms = until_ms - reader.time_ms
-        calendar_gauge.add_metric([asset], remaining_ms / 1_000 if remaining_ms > 0 else math.inf)
+        record = CALENDAR_RECORD.decode_trusted(calendar) if calendar else NO_CALENDAR
+        calendar_gauge.add_metric([asset], _compute_remaining_s(record, reader.time_ms))
     yield from (queued_gauge, oldest_gauge, calendar_gauge)
+
+
+def _compute_remaining_s(calendar: CalendarRecord, time_ms: int) -> float:
+    if calendar.has_run_out(time_ms):
+        return 0.0
+    remaining_ms = calendar.planned_until_ms - time_ms
+    return remaining_ms / 1_000 if remaining_ms > 0 else math.inf

@@ -6,6 +6,7 @@
 from collections.abc import Sequence
 from datetime import date, timedelta
 
+from tallystick.network.proofs.business_calendar import omit_end_day
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, ExtendDay, SetCalendar
@@ -58,8 +59,9 @@ class CalendarsMixin(GovernanceMixin):
 
         Args:
             asset: The asset code.
-            days: Up to 128 business days, such as the result of `business_days`. If `days` is
-                empty, the asset settles around the clock after the current day.
+            days: Up to 127 business days, such as the result of `business_days`. After the last
+                one, the asset stays closed until you renew the calendar. If `days` is empty and
+                `within` is not set, the asset settles around the clock after the current day.
             within: The first and the last date to replace. Use `within` to update one period of the
                 calendar and leave the other days unchanged. By default, `days` replaces the whole
                 calendar.
@@ -74,10 +76,13 @@ class CalendarsMixin(GovernanceMixin):
         """
         current_calendar = (await self.calendar(asset)).record
         now_ms = self._reference_time_ms()
+        days = omit_end_day(days)
         if within is not None:
-            upcoming_days = [day for day in current_calendar.days if day.open_ms > now_ms]
+            upcoming_days = [day for day in current_calendar.planned_days if day.open_ms > now_ms]
             with convert_refusals():
                 days = merge_days(upcoming_days, days, *within)
+        # Removing the last days of a calendar must not open the asset.
+        keeps_calendar = within is not None and now_ms < current_calendar.until_ms
         draft = queue_builder.set_calendar(
             self.terms,
             asset,
@@ -86,8 +91,9 @@ class CalendarsMixin(GovernanceMixin):
             account=self.account,
             id=parse_or_generate_id(id),
             now_ms=now_ms,
+            ends_closed=bool(days) or keeps_calendar,
         )
-        conflict = queue_builder.find_calendar_conflict(current_calendar, draft.days, now_ms)
+        conflict = queue_builder.find_calendar_conflict(current_calendar, days, now_ms)
         # If the draft already has an outcome, this is a repeated call and not a conflict.
         if conflict and await self._idempotency_check.outcome(draft) is None:
             raise NotSent(RejectReason.CALENDAR_CONFLICT, conflict)

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from typing import TYPE_CHECKING, Final
 
-from tallystick.network.wire import bounds
+from tallystick.network.proofs.business_calendar import PLANNED_DAYS_MAX
 from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.transactions.queues import (
     BusinessDay,
@@ -69,7 +69,7 @@ def business_days(
     Args:
         hours: The time zone, opening hours and weekend.
         first: The first date of the period.
-        last: The last date. By default, the period ends after 128 business days.
+        last: The last date. By default, the period ends after 127 business days.
         holidays: The dates on which the system is closed. A string can also specify a range, such
             as "2027-12-24 to 2027-12-26".
 
@@ -78,7 +78,7 @@ def business_days(
 
     Raises:
         NotSent: A time, date or zone is invalid, the times are out of order, or the period has no
-            business day or more than 128.
+            business day or more than 127.
     """
     zone = resolve_time_zone(hours.zone)
     interbank_cutoff = hours.interbank_cutoff or hours.closes
@@ -102,16 +102,16 @@ def business_days(
         raise bad_field_error(
             f"there is no business day from {first_date} to {last or 'any later date'}"
         )
-    if last is not None and len(dates) > bounds.CALENDAR_DAYS_MAX:
+    if last is not None and len(dates) > PLANNED_DAYS_MAX:
         raise bad_field_error(
-            f"a calendar can have at most {bounds.CALENDAR_DAYS_MAX} business days; end this one "
-            f"on {dates[bounds.CALENDAR_DAYS_MAX - 1]}, and renew it before then"
+            f"a calendar can have at most {PLANNED_DAYS_MAX} business days; end this one "
+            f"on {dates[PLANNED_DAYS_MAX - 1]}, and renew it before then"
         )
     days = tuple(
         BusinessDay(
             date_to_number(day), *(_local_time_to_ms(day, offset, zone) for offset in offsets)
         )
-        for day in dates[: bounds.CALENDAR_DAYS_MAX]
+        for day in dates[:PLANNED_DAYS_MAX]
     )
     if error := find_calendar_error(days):
         raise bad_field_error(error)
@@ -142,14 +142,14 @@ def merge_days(
     retained_days = [
         day for day in upcoming_days if not first <= date_from_number(day.date) <= last
     ]
-    capacity = bounds.CALENDAR_DAYS_MAX - len(retained_days)
+    capacity = PLANNED_DAYS_MAX - len(retained_days)
     if len(days) > capacity:
         if capacity > 0:
             remedy = f"end the new period on {date_from_number(days[capacity - 1].date)}"
         else:
             remedy = "renew it nearer to its end"
         raise bad_field_error(
-            f"a calendar can have at most {bounds.CALENDAR_DAYS_MAX} business days, and "
+            f"a calendar can have at most {PLANNED_DAYS_MAX} business days, and "
             f"{len(retained_days)} outside the new period stay; {remedy}"
         )
     return tuple(sorted([*retained_days, *days], key=lambda day: day.date))

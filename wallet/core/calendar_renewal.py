@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
 
-from tallystick.network.wire import bounds
+from tallystick.network.proofs.business_calendar import PLANNED_DAYS_MAX, Phase
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions.queues import BusinessDay, date_from_number
 from tallystick.wallet.core.calendar_plan import (
@@ -53,10 +53,10 @@ def plan_renewal(
     """
     opened_dates = [
         date_from_number(day.date)
-        for day in calendar.record.days
+        for day in calendar.record.planned_days
         if day.open_ms <= calendar.time_ms
     ]
-    upcoming_days = calendar.record.days[len(opened_dates) :]
+    upcoming_days = calendar.record.planned_days[len(opened_dates) :]
     today = datetime.fromtimestamp(calendar.time_ms // 1_000, resolve_time_zone(hours.zone)).date()
     next_date = max([today, *(day + timedelta(days=1) for day in opened_dates)])
     requested_start, last_date = period
@@ -69,7 +69,7 @@ def plan_renewal(
     ]
     new_days = business_days(hours, first_date, last_date, holidays)
     if last_date is None:
-        new_days = new_days[: max(1, bounds.CALENDAR_DAYS_MAX - len(earlier_dates))]
+        new_days = new_days[: max(1, PLANNED_DAYS_MAX - len(earlier_dates))]
         last_date = date_from_number(new_days[-1].date)
     try:
         days = merge_days(retained_days, new_days, first_date, last_date)
@@ -82,11 +82,12 @@ def plan_renewal(
     kept_dates = (
         set() if replace else {day for day in old_dates if not first_date <= day <= last_date}
     )
-    covered_from = next_date if calendar.today else min(old_dates, default=date.max)
+    is_in_force = calendar.phase is not Phase.CONTINUOUS
+    covered_from = next_date if is_in_force else min(old_dates, default=date.max)
     covered_until = max(old_dates, default=date.min)
     gap_dates = []
     # Without an earlier business day, the asset settles around the clock until `first_date`.
-    if earlier_dates or calendar.today:
+    if earlier_dates or is_in_force:
         gap_start = earlier_dates[-1] + timedelta(days=1) if earlier_dates else next_date
         gap_dates = list_business_dates(hours, gap_start, first_date - timedelta(days=1), holidays)
     return Renewal(

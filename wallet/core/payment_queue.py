@@ -102,13 +102,20 @@ class Calendar:
 
     @property
     def today(self) -> BusinessDay | None:
-        """The business day that is open or opens next, or None if no calendar is in effect."""
-        return self.record.day_at(self.time_ms)
+        """The business day that is open or opens next, or None if no calendar is in effect or it
+        has run out.
+        """
+        return self.record.planned_day_at(self.time_ms)
+
+    @property
+    def has_run_out(self) -> bool:
+        """Whether the last business day has closed, and the asset stays closed until a renewal."""
+        return self.record.has_run_out(self.time_ms)
 
     @property
     def days(self) -> tuple[BusinessDay, ...]:
         """The business days that have not closed, in ascending order."""
-        return self.record.days[self.record.closed_by(self.time_ms) :]
+        return self.record.planned_days[self.record.closed_by(self.time_ms) :]
 
 
 def decode_queue(proof: ProvenRecord, bank: int, asset: str, terms: Terms) -> PaymentQueue:

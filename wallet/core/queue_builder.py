@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from typing import Final, Literal, TypeAlias
 
 from tallystick.network.proofs.business_calendar import (
+    END_DAY,
+    PLANNED_DAYS_MAX,
     CalendarRecord,
     apply_calendar_days,
     apply_day_extension,
@@ -77,27 +79,34 @@ def set_calendar(
     account: AccountId,
     id: PaymentId,  # noqa: A002  # named after the transaction's field
     now_ms: int,
+    ends_closed: bool,
 ) -> SetCalendar:
     """Build an unsigned transaction that replaces the days of `current` that have not opened.
 
+    With `ends_closed`, the asset stays closed after `days`.
+
     Raises `NotSent` if the days are impossible in themselves.
     """
-    if len(days) > bounds.CALENDAR_DAYS_MAX:
+    if len(days) > PLANNED_DAYS_MAX:
         detail = (
-            f"a calendar can have at most {bounds.CALENDAR_DAYS_MAX} business days, not "
+            f"a calendar can have at most {PLANNED_DAYS_MAX} business days, not "
             f"{len(days)}; set a shorter period, and renew it before it runs out"
         )
         raise bad_field_error(detail)
+    days = (*days, END_DAY) if ends_closed else tuple(days)
     if error := find_calendar_error(days):
         raise bad_field_error(error)
     envelope = build_envelope(terms, account, id, now_ms, valid_for_ms=None)
-    return validate_encoding(SetCalendar(*envelope, asset, tuple(days), calendar_digest(current)))
+    return validate_encoding(SetCalendar(*envelope, asset, days, calendar_digest(current)))
 
 
 def find_calendar_conflict(
     calendar: CalendarRecord, days: tuple[BusinessDay, ...], now_ms: int
 ) -> str | None:
-    """Return why the ledger would reject `days` with CALENDAR_CONFLICT, or None."""
+    """Return why the ledger would reject `days` with CALENDAR_CONFLICT, or None.
+
+    Omit `END_DAY`, with which the ledger would accept a period that has already ended.
+    """
     if apply_calendar_days(calendar, days, now_ms) is not None:
         return None
     if days[-1].close_ms <= now_ms:

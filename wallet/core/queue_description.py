@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, tzinfo
 from typing import Any, Final
 
+from tallystick.network.proofs.business_calendar import END_DAY, omit_end_day
 from tallystick.network.wire.transactions import (
     NO_ACCOUNT,
     ExtendDay,
@@ -25,12 +26,7 @@ def describe_queue_change(tx: ManageQueue | SetCalendar | ExtendDay) -> list[str
         position = "front" if tx.action == QueueAction.MOVE_TO_FRONT else "end"
         return [f"Move {payment} to the {position} of its priority."]
     if isinstance(tx, SetCalendar):
-        if not tx.days:
-            return [f"Settle {tx.asset} around the clock after the current business day."]
-        first_date = date_from_number(tx.days[0].date)
-        last_date = date_from_number(tx.days[-1].date)
-        heading = f"Set {len(tx.days)} business days for {tx.asset}, {first_date} to {last_date}."
-        return [heading, *format_day_table(tx.days, UTC)]
+        return _describe_calendar(tx)
     instants = tx.customer_cutoff_ms, tx.interbank_cutoff_ms, tx.close_ms
     lines = [f"Extend business day {date_from_number(tx.date)} of {tx.asset}:"]
     for name, instant_ms in zip(_HEADINGS[1:], instants, strict=True):
@@ -38,6 +34,26 @@ def describe_queue_change(tx: ManageQueue | SetCalendar | ExtendDay) -> list[str
     if tx.cosigner != NO_ACCOUNT:
         lines.append(f"The cosigner is account {tx.cosigner.hex()}.")
     return lines
+
+
+def _describe_calendar(tx: SetCalendar) -> list[str]:
+    if not tx.days:
+        return [f"Settle {tx.asset} around the clock after the current business day."]
+    if not (days := omit_end_day(tx.days)):
+        return [f"Keep {tx.asset} closed after the current business day."]
+    first_date, last_date = date_from_number(days[0].date), date_from_number(days[-1].date)
+    return [
+        f"Set {len(days)} business days for {tx.asset}, {first_date} to {last_date}.",
+        *format_day_table(days, UTC),
+        describe_calendar_end(tx.asset, days[-1], ends_closed=END_DAY in tx.days),
+    ]
+
+
+def describe_calendar_end(asset: str, last_day: BusinessDay, *, ends_closed: bool) -> str:
+    """Return a sentence about what follows the last business day of a calendar."""
+    outcome = "stays closed" if ends_closed else "settles around the clock"
+    last_date = date_from_number(last_day.date)
+    return f"Unless the calendar is renewed, {asset} {outcome} after {last_date}."
 
 
 def format_day_table(days: Sequence[BusinessDay], zone: tzinfo | None) -> Iterator[str]:

@@ -131,7 +131,7 @@ class _BlockRowBuilder:
             state = self._ledger.state
             parent_ms = self._ledger.time_ms
             queues = QueueBook(state.record, parent_ms)
-            day = queues.get_calendar(asset).day_at(parent_ms)
+            day = queues.get_calendar(asset).planned_day_at(parent_ms)
             level = decode_level(state.record(LEVEL_KEY))
             if level.binding_business_day and queues.is_closing(asset):
                 day = queues.get_calendar(asset).last_closed_day(parent_ms)

@@ -3,7 +3,7 @@
 from typing import Final
 from urllib.parse import urlencode
 
-from tallystick.network.proofs.business_calendar import CalendarRecord, Phase
+from tallystick.network.proofs.business_calendar import END_DAY, CalendarRecord, Phase
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, ParticipantId, PaymentId
@@ -74,9 +74,12 @@ def _next_opening_ms(calendar: CalendarRecord, now_ms: int) -> int:
     phase = calendar.phase_at(now_ms)
     if day is None or phase not in (Phase.CLOSED, Phase.AFTER_INTERBANK_CUTOFF):
         return 0
-    if phase is Phase.CLOSED:
-        return day.open_ms
-    next_day = calendar.day_at(day.close_ms)
+    next_day = day if phase is Phase.CLOSED else calendar.day_at(day.close_ms)
+    if next_day == END_DAY:
+        raise Refused(
+            RejectReason.BUSINESS_DAY_CLOSED,
+            "The asset's calendar has no further business day. Ask its issuer to renew it.",
+        )
     return day.close_ms if next_day is None else next_day.open_ms
 
 

@@ -1,8 +1,8 @@
 """Converts an asset's business dates into ranges of block heights, and back.
 
 A block belongs to the business day that was open, or opened next, at its parent's time. A day lasts
-until its last netting has ended (see `projection.closing_days`). Where no calendar is in force, a
-block belongs to its own date in the network's time zone, as in `periods`.
+until its last netting has ended (see `projection.closing_days`). Where no calendar is in force, or
+it has run out, a block belongs to its own date in the network's time zone, as in `periods`.
 
 Dates never go backwards, so consecutive dates cover every block exactly once. A date that is not a
 business day has no blocks.
@@ -16,7 +16,12 @@ from zoneinfo import ZoneInfo
 
 from sqlalchemy import Connection, Executable, Table, select
 
-from tallystick.network.proofs.business_calendar import CALENDAR_RECORD, NO_CALENDAR, CalendarRecord
+from tallystick.network.proofs.business_calendar import (
+    CALENDAR_RECORD,
+    NO_CALENDAR,
+    CalendarRecord,
+    omit_end_day,
+)
 from tallystick.network.wire.date_periods import midnight_ms
 from tallystick.network.wire.transactions.queues import (
     BusinessDay,
@@ -98,7 +103,8 @@ def business_days(snapshot: ReadSnapshot, asset: str, begin: date, end: date) ->
         .where(days.date >= date_to_number(begin), days.date < date_to_number(end))
         .order_by(days.from_ms)
     )
-    return [BusinessDay(*row) for row in rows]
+    # Release 0.6.0 stores the end day if it indexes a later release's calendar.
+    return list(omit_end_day(BusinessDay(*row) for row in rows))
 
 
 def get_business_period(
@@ -137,7 +143,7 @@ def get_business_date(snapshot: ReadSnapshot, asset: str, height: int, zone: Zon
 
 def get_current_business_date(snapshot: ReadSnapshot, asset: str, zone: ZoneInfo) -> date:
     """Return the business date that is open or opens next, or else the latest block's date."""
-    day = load_current_calendar(snapshot, asset).day_at(snapshot.as_of.time_ms)
+    day = load_current_calendar(snapshot, asset).planned_day_at(snapshot.as_of.time_ms)
     latest_date = get_business_date(snapshot, asset, snapshot.as_of.height, zone)
     return latest_date if day is None else max(latest_date, date_from_number(day.date))
 

@@ -73,14 +73,14 @@ def build_day_report(
     zone: ZoneInfo,
 ) -> DayReport | DayError:
     """Report a business date of a currency. By default it is the one that is open or opens next."""
-    current_day = calendar.day_at(now_ms)
+    current_day = calendar.planned_day_at(now_ms)
     today = ledger_time_to_datetime(now_ms, zone).date()
     day = current_day
     if requested_date is not None:
         date_number = date_to_number(requested_date)
-        day = next((entry for entry in calendar.days if entry.date == date_number), None)
+        day = next((entry for entry in calendar.planned_days if entry.date == date_number), None)
     if day is None and current_day is None and requested_date in (None, today):
-        return DayReport(currency, today, "ACTV")
+        return DayReport(currency, today, "CLSD" if calendar.has_run_out(now_ms) else "ACTV")
     if day is None:
         return DayError(
             "DT01", f"The current calendar of {currency} has no business day {requested_date}."

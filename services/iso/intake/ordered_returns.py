@@ -33,6 +33,7 @@ from tallystick.network.iso20022.xml_writer import (
     parent_element,
     text_element,
 )
+from tallystick.network.proofs.business_calendar import END_DAY
 from tallystick.network.proofs.uetr_ids import UetrId, parse_uetr_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import asset_decimals, format_amount
@@ -141,9 +142,13 @@ class OrderedReturns:
 
     async def _store_return(self, stop: Stop, return_id: bytes) -> None:
         """Store an order's message under its attempt's id, or record why that is impossible."""
-        database, refusal = self._books.database, "NARR"
-        if document := await self._books.run_query(self._build_document, stop.payment, return_id):
-            now = datetime.fromtimestamp(self._clock_ms() / 1_000, self._reporter.zone)
+        database, refusal, run_query = self._books.database, "NARR", self._books.run_query
+        asset, zone = stop.payment.asset, self._reporter.zone
+        value_date = await run_query(_choose_value_date, asset, self._clock_ms(), zone)
+        if value_date is None:
+            return  # it waits for the calendar's renewal, because TM01 would use up an attempt
+        if document := await run_query(self._build_document, stop.payment, return_id, value_date):
+            now = datetime.fromtimestamp(self._clock_ms() / 1_000, zone)
             try:
                 messages = await self._validator.validate([*self._validator.parse([document])], now)
             except BadFile as error:
@@ -179,7 +184,7 @@ class OrderedReturns:
         message_store.add_messages(connection, randbits(62), [new], self._clock_ms(), due_ms=0)
 
     def _build_document(
-        self, snapshot: ReadSnapshot, payment: StoppedPayment, return_id: bytes
+        self, snapshot: ReadSnapshot, payment: StoppedPayment, return_id: bytes, value_date: date
     ) -> bytes | None:
         """Return a payment's pacs.004, or None if it cannot be returned."""
         payer = load_parties_by_account(snapshot, [payment.payer])[payment.payer]
@@ -199,13 +204,12 @@ class OrderedReturns:
                 return None
             agent = Agent(None, None, None, None, snapshot.banks.name_of(key.bank))
             source = uetr_id, Amount(payment.asset, minor), agent
-        now_ms, zone = self._clock_ms(), self._reporter.zone
         return build_return(
             source,
             self._reporter.by,
             derive_return_message_id(payment, return_id),
-            datetime.fromtimestamp(now_ms // 1_000, zone),
-            _choose_value_date(snapshot, payment.asset, now_ms, zone),
+            datetime.fromtimestamp(self._clock_ms() // 1_000, self._reporter.zone),
+            value_date,
         )
 
 
@@ -261,12 +265,16 @@ def build_return(
     return document_element(MESSAGE_NAME, parent_element("PmtRtr", header, transaction)).encode()
 
 
-def _choose_value_date(snapshot: ReadSnapshot, asset: str, now_ms: int, zone: tzinfo) -> date:
-    """Return the first business day whose interbank cut-off a return meets, or else today."""
+def _choose_value_date(
+    snapshot: ReadSnapshot, asset: str, now_ms: int, zone: tzinfo
+) -> date | None:
+    """Return the first business day whose interbank cut-off a return meets, today if no calendar
+    is in force, or None if the calendar has no such day.
+    """
     calendar = load_current_calendar(snapshot, asset)
     day = calendar.day_at(now_ms)
     if day is not None and now_ms + CUTOFF_MARGIN_MS >= day.interbank_cutoff_ms:
         day = calendar.day_at(day.close_ms) or day
     if day is None:
         return datetime.fromtimestamp(now_ms / 1_000, zone).date()
-    return date_from_number(day.date)
+    return None if day == END_DAY else date_from_number(day.date)

@@ -33,8 +33,8 @@ def schedule_order(order: Message, calendar: CalendarRecord, now: datetime) -> t
     (batch,), day, now_ms = content.batches, value_date(order), round(now.timestamp() * 1_000)
     time_of_day = batch.execution.partition("T")[2]
     due_ms, number = to_unix_ms(day, time_of_day or "00:00:00", now.tzinfo), date_to_number(day)
-    later_days = (listed for listed in calendar.days if listed.date >= number)
-    business_day = calendar.day_at(due_ms) if time_of_day else next(later_days, None)
+    later_days = (listed for listed in calendar.planned_days if listed.date >= number)
+    business_day = calendar.planned_day_at(due_ms) if time_of_day else next(later_days, None)
     if business_day is None or (time_of_day and due_ms >= business_day.open_ms):
         return order, due_ms
     first = calendar.days[0]

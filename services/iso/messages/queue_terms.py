@@ -138,7 +138,7 @@ def compute_queue_terms(
         return NOT_DUE
     next_day = None
     if business_day and is_firm and not is_instant:
-        next_day = calendar.day_at(business_day.close_ms)
+        next_day = calendar.planned_day_at(business_day.close_ms)
         settle_by_ms = min(settle_by_ms, _compute_expiry_ms(business_day, next_day, now_ms))
     return QueueTerms(
         min(settle_by_ms, now_ms + WAIT_MS_MAX),

@@ -111,7 +111,7 @@ def test_liquidity_guide_commands_work(
     for renewal in (f"--from {first_date} --until {first_date} --replace", f"--from {second_date}"):
         run_cli(f"{set_calendar} 6pm {renewal} --yes")
     renewed = json.loads(run_cli("calendar show EUR --as bank-a --json"))["days"]
-    assert [day["date"] for day in renewed[-128:-126]] == [str(first_date), str(second_date)]
+    assert [day["date"] for day in renewed[-127:-125]] == [str(first_date), str(second_date)]
     with net.blocking_wallet("central-bank") as issuer:
         planned = issuer.plan_calendar("EUR", [], within=(second_date, second_date))
     assert (len(planned.days), planned.days[0].date, planned.days[1].date) == (
@@ -206,7 +206,7 @@ async def test_late_payment_and_calendar_conflict_give_clear_errors(net: Running
             await issuer.extend_day(planned)
 
 
-async def test_day_close_rejects_queued_payment_and_ends_period(
+async def test_last_close_rejects_queued_payment_and_keeps_the_asset_closed(
     net: RunningNetwork, clock: VirtualClock
 ) -> None:
     policy = {
@@ -228,6 +228,19 @@ async def test_day_close_rejects_queued_payment_and_ends_period(
         )
         closes = await fetch_early_closes(issuer.reader, ("CHF", "EUR"), str(close_date), "UTC")
         assert closes["CHF"] == day.close_ms
+
+        calendar = await issuer.calendar("CHF")
+        assert (calendar.has_run_out, calendar.today, calendar.days) == (True, None, ())
+        late = await issuer.queue_payment(net.account("bank-a"), "1", "CHF")
+        assert get_reason_code(late) == "BUSINESS_DAY_CLOSED"
+        with pytest.raises(NotSent, match="every day has already closed"):
+            await issuer.plan_calendar("CHF", [day])
+        assert await issuer.set_calendar(
+            await issuer.plan_calendar("CHF", [], within=(close_date, close_date))
+        )
+        assert (await issuer.calendar("CHF")).has_run_out
+        assert await issuer.set_calendar(await issuer.plan_calendar("CHF", []))
+        assert (await issuer.queue_payment(net.account("bank-a"), "1", "CHF")).paid
 
 
 @pytest.fixture(scope="module")

@@ -75,6 +75,7 @@ def _replace_days(
     """Replace the days that have not closed.
 
     A change never applies retroactively, so that a statement whose period has ended stays the same.
+    The end day gets no row, so dates follow the clock after the calendar has run out.
     """
     open_conditions = table.c.asset == asset, table.c.until_ms > time_ms
     current_query = select(table.c.from_ms).where(*open_conditions, table.c.from_ms <= time_ms)
@@ -84,13 +85,14 @@ def _replace_days(
         max(calendar.from_ms, time_ms) if current_day_start_ms is None else current_day_start_ms
     )
     rows: list[Row] = []
-    for day in calendar.days[calendar.closed_by(time_ms) :]:
+    for day in calendar.planned_days[calendar.closed_by(time_ms) :]:
         times = asdict(day)
         times["until_ms"] = times.pop("close_ms")
         rows.append(build_row(table, asset=asset, from_ms=from_ms, **times))
         from_ms = day.close_ms
     if not rows and from_ms < time_ms:
-        next_date = date_to_number(date_from_number(calendar.days[-1].date) + timedelta(days=1))
+        last_date = date_from_number(calendar.planned_days[-1].date)
+        next_date = date_to_number(last_date + timedelta(days=1))
         rows.append(
             build_row(table, asset=asset, from_ms=from_ms, date=next_date, until_ms=time_ms)
         )

@@ -3,7 +3,6 @@ the funds that would release the queue, and the phase of the business day.
 """
 
 from dataclasses import dataclass
-from datetime import date
 from typing import Final, NamedTuple
 from zoneinfo import ZoneInfo
 
@@ -13,7 +12,7 @@ from tallystick.common.time_units import HOUR_MS
 from tallystick.network.proofs.business_calendar import Phase
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions.queues import BusinessDay, date_from_number
+from tallystick.network.wire.transactions.queues import BusinessDay
 from tallystick.services.books.api.query_parameters import parse_int_param
 from tallystick.services.books.payments.control_signing import can_sign
 from tallystick.services.books.treasury.queues.liquidity import BankLiquidity, get_bank_liquidity
@@ -48,10 +47,11 @@ class DayStatus(NamedTuple):
     """The business day of an asset that is open or opens next."""
 
     phase: Phase
-    day: BusinessDay
-    date: date
+    day: BusinessDay | None
+    """None if the calendar has run out."""
     is_last: bool
     """Whether the calendar runs out with this day."""
+    ends_closed: bool
 
 
 class QueueTotal(NamedTuple):
@@ -103,12 +103,10 @@ def get_day_status(snapshot: ReadSnapshot, asset: str) -> DayStatus | None:
     """Return an asset's business day, or None if it settles around the clock."""
     calendar = load_current_calendar(snapshot, asset)
     time_ms = snapshot.as_of.time_ms
-    day = calendar.day_at(time_ms)
-    if day is None:
+    phase, day = calendar.phase_at(time_ms), calendar.planned_day_at(time_ms)
+    if phase is Phase.CONTINUOUS:
         return None
-    return DayStatus(
-        calendar.phase_at(time_ms), day, date_from_number(day.date), day == calendar.days[-1]
-    )
+    return DayStatus(phase, day, day in calendar.planned_days[-1:], calendar.ends_closed)
 
 
 def load_queue_totals(

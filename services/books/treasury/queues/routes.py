@@ -135,7 +135,7 @@ async def get_calendar(request: web.Request) -> schemas.BusinessCalendar:
             asset=code,
             date=today.isoformat(),
             phase=calendar.phase_at(snapshot.as_of.time_ms).value,
-            until_ms=calendar.until_ms or None,
+            until_ms=calendar.planned_until_ms or None,
             days=days,
             as_of=snapshot.as_of,
         )

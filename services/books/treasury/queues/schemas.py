@@ -151,6 +151,6 @@ class BusinessCalendar(Struct, frozen=True, kw_only=True):
     date: str
     phase: PhaseName
     until_ms: int | None
-    """The end of the last planned business day, after which the asset settles around the clock."""
+    """The end of the last planned business day, by which the issuer must renew the calendar."""
     days: list[BusinessDay]
     as_of: AsOf

@@ -8,6 +8,7 @@ import pytest
 from tallystick.common.clock import unix_ms
 from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.deploy.upgrade.old_ledger_state import describe_old_ledger_state
+from tallystick.network.proofs.business_calendar import END_DAY
 from tallystick.network.proofs.governance_records import ScoreRule
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
@@ -18,6 +19,7 @@ from tallystick.wallet.core.tx_builder import build_envelope
 from tests.books.harness import BooksHarness
 from tests.books.held_payment_scenario import MANUAL_REVIEW_RULE, people_decide
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, FakeLedger
+from tests.books.queues import QueueScenario, make_business_day
 from tests.networks import run_network, sending_at_any_level
 
 BANK = "bank-b"
@@ -94,10 +96,24 @@ async def test_only_open_holds_of_the_bank_from_before_level_8_are_listed(networ
         assert not await has_old_holds(ALDER)
 
 
+async def test_calendar_without_an_end_day_is_listed_until_it_is_renewed(network, tmp_path):
+    scenario = QueueScenario()
+
+    async def is_listed_after(*days):
+        scenario.seal("set", scenario.make_set_calendar(*days))
+        harness.index_new_blocks()
+        paragraphs = await describe(network, harness.books, ALDER)
+        return any("when its calendar runs out" in text for text in paragraphs)
+
+    with BooksHarness(tmp_path, scenario.fake_ledger) as harness:
+        assert await is_listed_after(make_business_day(6))
+        assert not await is_listed_after(make_business_day(6), END_DAY)
+
+
 async def test_failed_checks_are_reported_as_unknown(network):
     refusal = Refused(RejectReason.NOT_READY, "the tables are being rebuilt")
     books = SimpleNamespace(run_query=AsyncMock(side_effect=refusal))
     async with Wallet(network.folder, token="invalid") as wallet:
         paragraphs = await describe_old_ledger_state(wallet, books, ALDER)
-    assert [text.startswith("It is unknown whether") for text in paragraphs] == [True] * 4
+    assert [text.startswith("It is unknown whether") for text in paragraphs] == [True] * 5
     assert refusal.detail in paragraphs[-1]

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from prometheus_client import CollectorRegistry
 
+from tallystick.network.proofs.business_calendar import END_DAY
 from tallystick.network.proofs.json_format import receipt_from_document
 from tallystick.network.proofs.queue_records import QUEUE_RECORD
 from tallystick.network.proofs.receipts import Cause, Status
@@ -81,7 +82,8 @@ async def test_calendar_is_readable_by_all_banks_and_has_metric(api: ApiCaller) 
     assert read_metric(api, "calendar_remaining_seconds") == float("inf")
     today = date_to_number(datetime.fromtimestamp(now_ms // 1_000, UTC).date())
     day = BusinessDay(today, now_ms, *[now_ms + 100_000] * 3)
-    assert harness.ordered(0, SetCalendar, 0, asset="USD", days=(day,), replaces=ZERO).reason == 0
+    days = day, END_DAY
+    assert harness.ordered(0, SetCalendar, 0, asset="USD", days=days, replaces=ZERO).reason == 0
     assert await api.allowed_callers("record", name="calendar/USD") >= {
         "bank",
         "stranger",

@@ -35,7 +35,7 @@ def test_day_can_open_previous_evening_or_close_at_midnight() -> None:
     (day,) = business_days(hours, "2027-03-14", "2027-03-14")
     assert (format_utc(day.open_ms), format_utc(day.close_ms)) == ("14 02:00", "14 23:00")
     days = business_days(OpeningHours("UTC", "0:00", "24:00", weekend=()), "2027-01-01")
-    assert (len(days), days[0].close_ms) == (128, days[1].open_ms)
+    assert (len(days), days[0].close_ms) == (127, days[1].open_ms)
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ def test_day_can_open_previous_evening_or_close_at_midnight() -> None:
         ({"customer_cutoff": "19:00"}, None, "must not be later than its interbank cut-off"),
         ({"opens_day_before": True}, None, "opens before 2027-01-04 has closed"),
         ({"weekend": ["S"]}, None, "not a weekday"),
-        ({}, "2027-12-31", "at most 128 business days; end this one on 2027-06-30"),
+        ({}, "2027-12-31", "at most 127 business days; end this one on 2027-06-29"),
         ({}, "2026-12-31", "no business day"),
         ({}, "03/04/2027", "may be 2027-04-03 or 2027-03-04"),
         ({}, "31.2.2027", "there is no date"),

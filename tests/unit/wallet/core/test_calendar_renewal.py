@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick import OpeningHours, business_days
-from tallystick.network.proofs.business_calendar import NO_CALENDAR, apply_calendar_days
+from tallystick.network.proofs.business_calendar import END_DAY, NO_CALENDAR, apply_calendar_days
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions.queues import date_from_number
 from tallystick.wallet.core.calendar_plan import merge_days
@@ -65,15 +65,24 @@ def test_gap_before_period_is_reported() -> None:
     assert renew(18, 19, record=NO_CALENDAR).gap == []
 
 
+def test_end_day_is_neither_kept_nor_reported() -> None:
+    assert renew(18, 19, record=replace(RECORD, days=(*RECORD.days, END_DAY))) == renew(18, 19)
+
+
+def test_gap_after_a_calendar_has_run_out_is_reported() -> None:
+    days = business_days(HOURS, "2027-02-01", "2027-02-01")
+    assert renew(3, 4, record=replace(RECORD, days=(*days, END_DAY))).gap == march_dates(1, 2)
+
+
 def test_default_period_extends_calendar_to_maximum_length() -> None:
     renewal = renew(13, None)
-    assert (len(renewal.kept), len(renewal.days), renewal.refusal) == (8, 128, None)
+    assert (len(renewal.kept), len(renewal.days), renewal.refusal) == (8, 127, None)
 
 
 def test_oversized_period_error_names_last_possible_date() -> None:
     days = business_days(HOURS, "2027-03-15")
     with pytest.raises(
-        Refused, match="8 outside the new period stay; end the new period on 2027-08-27"
+        Refused, match="8 outside the new period stay; end the new period on 2027-08-26"
     ):
         merge_days(RECORD.days[1:], days, date(2027, 3, 15), date(2027, 12, 31))
     with pytest.raises(Refused, match="2027-03-15 is not within"):

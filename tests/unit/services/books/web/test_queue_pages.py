@@ -9,13 +9,14 @@ from eth_account import Account
 from eth_account.messages import encode_typed_data
 from msgspec import json
 
+from tallystick.network.proofs.business_calendar import END_DAY
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.api import schemas
 from tallystick.services.books.api.struct_models import derive_model
 from tallystick.services.books.treasury.queues import schemas as queue_schemas
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.page_client import PageClient, PagesHarness
-from tests.books.queues import MILLION, build_queue_scenario
+from tests.books.queues import MILLION, QueueScenario, build_queue_scenario, make_business_day
 from tests.sim.crypto import derive_spend_key
 from tests.unit.services.books.web.fake_bank import LossyNodes
 
@@ -47,6 +48,20 @@ def test_queue_page_shows_day_position_and_funds_needed(treasurer):
     assert "All 4 due payments 110,000,000.00 60,000,000.00" in text
     assert "EUR settles around the clock" in treasurer.open("/queue?asset=eur").text
     assert "Unknown asset" in treasurer.open("/queue?asset=XYZ").text
+
+
+def test_page_and_api_show_a_calendar_that_has_run_out(tmp_path):
+    scenario, last_day = QueueScenario(), make_business_day(5)
+    scenario.seal("set", scenario.make_set_calendar(last_day, END_DAY))
+    for hour in (9, 10):
+        scenario.wait(7, hour)
+        scenario.fake_ledger.seal()
+    with PagesHarness(tmp_path, scenario.fake_ledger, "UTC", LossyNodes(scenario)) as pages:
+        client = PageClient(pages).sign_in(pages.token("read:own submit", ALDER))
+        assert "Closed until the calendar is renewed" in client.open("/queue?asset=USD").text
+        calendar = json.decode(pages.get("/v1/calendar?asset=USD", pages.supervisor).body)
+    assert (calendar["date"], calendar["phase"], calendar["days"]) == ("2026-01-07", "closed", [])
+    assert calendar["until_ms"] == last_day.close_ms
 
 
 def test_queued_payment_expires_at_the_close_of_its_day(nodes, treasurer):

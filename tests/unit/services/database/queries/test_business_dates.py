@@ -7,7 +7,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from msgspec.structs import replace
 
-from tallystick.network.proofs.business_calendar import NO_CALENDAR
+from tallystick.network.proofs.business_calendar import END_DAY, NO_CALENDAR
 from tallystick.network.wire.transactions.queues import date_from_number
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.statements.periods import (
@@ -109,7 +109,7 @@ def test_proofs_cover_business_date(ask):
     assert last == scenario.places["closed_out"].height
 
 
-def make_changing_calendar_ledger() -> FakeLedger:
+def make_changing_calendar_ledger(ends_closed: bool) -> FakeLedger:
     """Return a network whose calendar starts late, gains a day, is withdrawn and runs out."""
     scenario = QueueScenario()
     changes = {
@@ -127,13 +127,17 @@ def make_changing_calendar_ledger() -> FakeLedger:
             if days is None:
                 scenario.fake_ledger.seal()
             else:
-                scenario.seal("set", scenario.make_set_calendar(*map(make_business_day, days)))
+                end = [END_DAY] if ends_closed and days else []
+                change = scenario.make_set_calendar(*map(make_business_day, days), *end)
+                scenario.seal("set", change)
     return scenario.fake_ledger
 
 
-@pytest.mark.parametrize("zone", ["UTC", "Asia/Tokyo"])
-async def test_ended_business_date_never_changes(database, zone):
-    ledger, writer, ended = make_changing_calendar_ledger(), BlockWriter(), {}
+@pytest.mark.parametrize(
+    ("zone", "ends_closed"), [("UTC", False), ("Asia/Tokyo", False), ("Asia/Tokyo", True)]
+)
+async def test_ended_business_date_never_changes(database, zone, ends_closed):
+    ledger, writer, ended = make_changing_calendar_ledger(ends_closed), BlockWriter(), {}
     dates = [date(2026, 1, 4) + timedelta(days=offset) for offset in range(15)]
     await database.write(initialize_books, ledger.genesis)
 
