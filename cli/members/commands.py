@@ -171,7 +171,9 @@ def _check_and_send(
 ) -> None:
     async def send(wallet: Wallet) -> Outcome:
         transaction = build(wallet)
-        await check_quorum(wallet, transaction, force)
+        # An approval file may be prepared offline. `approval send` repeats the check.
+        is_prepared_only = sender.wallet_options.approvals is not None
+        await check_quorum(wallet, transaction, force or is_prepared_only)
         return await wallet.send(wallet.sign(transaction), timeout_s=sender.timeout_s)
 
     sender.send(send)

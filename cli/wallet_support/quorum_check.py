@@ -14,8 +14,8 @@ ForceChange = Annotated[
     bool,
     typer.Option(
         "--force",
-        help="Change the validator set even if the new set would have no quorum, or a new "
-        "validator's node does not hold its keys.",
+        help="Change the validator set even if the new set is not known to have a quorum, or a "
+        "new validator's node does not hold its keys.",
     ),
 ]
 

@@ -49,6 +49,11 @@ class QuorumForecast:
         return sum(not obstacle.is_certain for obstacle in self.obstacles.values())
 
     @property
+    def has_quorum(self) -> bool:
+        """Whether a quorum is known to be ready."""
+        return self.ready_count >= self.quorum
+
+    @property
     def would_stop(self) -> bool:
         """Whether the quorum is missed even if every unknown validator is ready."""
         return self.ready_count + self.unknown_count < self.quorum

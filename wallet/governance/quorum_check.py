@@ -3,7 +3,6 @@
 import asyncio
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final
 
 from tallystick.network.wire.transactions import ActivateSpare
@@ -31,6 +30,16 @@ class NoQuorumAfterChange(WalletError):
     )
 
 
+class QuorumUnknown(WalletError):
+    """The change might stop the network, so it was not sent."""
+
+    code = "QUORUM_UNKNOWN"
+    hint = (
+        "Nothing was sent. Run the command again through a validator that is connected to the "
+        "others. --force skips this check, but only a quorum of the new set can undo the change."
+    )
+
+
 class KeyNotHeld(WalletError):
     """The change lists a key that the validator's node does not have, so it was not sent."""
 
@@ -47,12 +56,16 @@ async def check_validator_change(
 
     Raises:
         NoQuorumAfterChange: The network would stop, and `force` is not set.
+        QuorumUnknown: The network might stop, and `force` is not set.
         KeyNotHeld: A new validator could never vote, and `force` is not set.
     """
     try:
         forecast = await _wait_for_quorum(wallet, change, 0.0 if force else GRACE_PERIOD_S)
     except WalletError as error:
-        warn(f"cannot check whether the new validator set has a quorum ({error.message})")
+        message = f"cannot check whether the new validator set has a quorum ({error.message})"
+        if not force:
+            raise QuorumUnknown(message) from None
+        warn(message)
         return
     if forecast is None or not forecast.obstacles:
         return
@@ -68,8 +81,11 @@ async def check_validator_change(
             raise KeyNotHeld(f"validator {node_id} {obstacle.reason}")
     if forecast.would_stop:
         warn(f"this change will stop the network. {forecast.describe()}")
-    elif forecast.ready_count < forecast.quorum:
-        warn(f"cannot tell whether the network will continue. {forecast.describe()}")
+    elif not forecast.has_quorum:
+        message = f"cannot tell whether the network will continue. {forecast.describe()}"
+        if not force:
+            raise QuorumUnknown(message)
+        warn(message)
     else:
         warn(f"not every validator is known to be ready. {forecast.describe()}")
 
@@ -77,17 +93,23 @@ async def check_validator_change(
 async def _wait_for_quorum(
     wallet: Wallet, change: ValidatorChange, timeout_s: float
 ) -> QuorumForecast | None:
-    """Return the first forecast in which the network may continue, or else the last one."""
-    engine = wallet.network.genesis.engine
+    """Return the first forecast in which a quorum is ready, or else the last one.
 
-    async def fetch_forecast() -> QuorumForecast | None:
-        survey = await fetch_validator_survey(wallet.endpoints, engine)
-        return forecast_quorum(survey, change, engine)
-
-    forecast = await fetch_forecast()
-    deadline_s = time.monotonic() + timeout_s
-    while forecast is not None and forecast.would_stop and time.monotonic() < deadline_s:
+    Raises:
+        WalletError: No node returned a survey in time.
+    """
+    engine, deadline_s = wallet.network.genesis.engine, time.monotonic() + timeout_s
+    forecast = None
+    while True:
+        try:
+            survey = await fetch_validator_survey(wallet.endpoints, engine)
+        except WalletError:
+            if forecast is None and time.monotonic() >= deadline_s:
+                raise
+        else:
+            forecast = forecast_quorum(survey, change, engine)
+            if forecast is None or forecast.has_quorum:
+                return forecast
+        if forecast is not None and time.monotonic() >= deadline_s:
+            return forecast
         await asyncio.sleep(RETRY_INTERVAL_S)
-        with suppress(WalletError):  # a failed retry must not turn a refusal into a warning
-            forecast = await fetch_forecast()
-    return forecast

@@ -557,8 +557,8 @@ def test_non_genesis_key_requires_account_option(wallet_cli: CliHarness) -> None
     )
     for args in (
         ("issue", wallet_cli.creditor, "1.00", "USD"),
-        ("members", "activate-spare", *spare_args),
-        ("members", "change", "--leaving", "1"),
+        ("members", "activate-spare", *spare_args, "--force"),
+        ("members", "change", "--leaving", "1", "--force"),
         ("pay", wallet_cli.creditor, "1.00", "USD"),
     ):
         result = wallet_cli.run(*args, *key_args)

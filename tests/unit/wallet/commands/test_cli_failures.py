@@ -76,7 +76,7 @@ def test_sending_commands_keep_exit_code_on_output_failure(wallet_cli: CliHarnes
     approval = write_signed_approval(wallet_cli)
     for args in (
         f"issue {wallet_cli.creditor} 4.00 USD",
-        "members change --leaving 3",
+        "members change --leaving 3 --force",
         f"approval send {approval}",
     ):
         submitted_before = len(wallet_cli.node.asked)
@@ -142,7 +142,7 @@ def test_interrupted_send_prints_id_and_next_steps(
     for args in (
         ("issue", wallet_cli.creditor, "4.00", "USD"),
         ("account", "open"),
-        ("members", "change", "--leaving", "3"),
+        ("members", "change", "--leaving", "3", "--force"),
         ("approval", "send", str(approval)),
     ):
         result = wallet_cli.run(*args)

@@ -208,9 +208,6 @@ async def test_check_refuses_with_numbers(monkeypatch, responses):
     ("responses", "force", "warning"),
     [
         ((NO_QUORUM,), True, "this change will stop the network"),
-        (("NOT_FOUND",), False, "cannot check"),
-        (("FORBIDDEN", None), False, "cannot check"),
-        ((alter_node(BARE_QUORUM, 1, contact="no_report", report=None),), False, "cannot tell"),
         ((make_survey((3,)), BARE_QUORUM), False, "Validator 3 (bank-3) is not running"),
     ],
 )
@@ -220,13 +217,38 @@ async def test_check_warns_on_stderr_and_continues(capsys, responses, force, war
     assert (output.out, warning in output.err) == ("", True)
 
 
+@pytest.mark.parametrize(
+    ("responses", "message"),
+    [
+        (("NOT_FOUND",), "cannot check"),
+        (("FORBIDDEN", None), "cannot check"),
+        ((alter_node(BARE_QUORUM, 1, contact="no_report", report=None),), "cannot tell"),
+    ],
+)
+async def test_unknown_result_is_refused_unless_forced(monkeypatch, capsys, responses, message):
+    monkeypatch.setattr(quorum_check, "GRACE_PERIOD_S", 0)
+    with pytest.raises(quorum_check.QuorumUnknown, match=message):
+        await check(*responses)
+    await check(*responses, force=True)
+    assert message in capsys.readouterr().err
+
+
+def test_command_sends_nothing_without_a_survey_but_prepares_an_approval(wallet_cli, monkeypatch):
+    monkeypatch.setattr(quorum_check, "GRACE_PERIOD_S", 0)
+    change, approval = ("members", "change", "--leaving", "3"), wallet_cli.folder / "change.json"
+    result = wallet_cli.run(*change, "--json")
+    assert (result.exit_code, json.loads(result.stdout)["error"]["code"]) == (4, "QUORUM_UNKNOWN")
+    assert wallet_cli.run(*change, "--approvals", str(approval)).exit_code == 0
+    assert (approval.exists(), wallet_cli.node.asked) == (True, [])
+
+
 async def test_check_is_silent_if_all_validators_are_ready(capsys):
     await check(make_survey((0, 1, 2, 3, 7)))
     assert tuple(capsys.readouterr()) == ("", "")
 
 
 async def test_check_waits_for_starting_node_and_outlasts_failed_retry(monkeypatch, capsys):
-    surveys = [NO_QUORUM, None, BARE_QUORUM]
+    surveys = [None, NO_QUORUM, None, BARE_QUORUM]
 
     async def fetch_next_survey(*_):
         if (survey := surveys.pop(0)) is None:

@@ -18,7 +18,8 @@ Loud = Annotated[bool, typer.Option("--loud")]
 
 def test_validator_change_command_uses_given_id(wallet_cli: CliHarness) -> None:
     joining = f"7:bank-h:2:{'02' * 32}:{'03' * 32}:{'04' * 48}:{'05' * 96}"
-    wallet_cli.run("members", "change", "--joining", joining, "--id", "JOIN-H", "--timeout", "0.2")
+    options = "--id", "JOIN-H", "--timeout", "0.2", "--force"
+    wallet_cli.run("members", "change", "--joining", joining, *options)
     sent = decode(wallet_cli.node.asked[0])
     assert isinstance(sent, ChangeMembers)
     assert [member.name for member in sent.joining] == ["bank-h"]
