@@ -50,7 +50,8 @@ class CustomerLookup:
         self._rows = load_customer_payments(snapshot.connection, ids)
         customer_accounts = {row.account for row in self._rows.values() if row.account}
         people = {row.person for row in self._rows.values() if row.person}
-        keys = {*accounts, *customer_accounts, *people}
+        spellings = {id_ for row in self._rows.values() for id_ in row.spelling_ids}
+        keys = {*accounts, *customer_accounts, *people, *spellings}
         is_migrated = has_holdings_table(snapshot.connection)
         self._holdings = HoldingGraph(snapshot.connection, keys if is_migrated else ())
         self._links = _load_links(snapshot, {*accounts, *customer_accounts})
@@ -105,10 +106,11 @@ class CustomerLookup:
     def _describe_customer(self, row: CustomerPayment, pooled: bytes, position: int) -> Party:
         if row.person is None:
             return Party(pooled, pooled, is_customer=False)
-        linked: tuple[bytes, ...] = ()
+        people = tuple(sorted([row.person, *row.spelling_ids]))
+        linked = people if row.spellings else ()
         if row.account is not None:
-            # The person has the payments from before the directory listed the account.
-            linked = (*self._list_linked_accounts(row.account, position), row.person)
+            # The people have the payments from before the directory listed the account.
+            linked = (*self._list_linked_accounts(row.account, position), *people)
         return Party(
             row.account or row.person,
             row.account,
@@ -124,6 +126,11 @@ class CustomerLookup:
         """Return a party that is linked to all the accounts of its account's holders."""
         graph, period_ms = self._holdings, (time_ms - CARRY_OVER_MS, time_ms)
         own = party or Party(account, account)
+        if own.account is None:
+            # The holder's other accounts find only the history of the spelling that is listed.
+            spellings = own.key, *own.linked
+            listed = (key for key in spellings if graph.list_holders(bank, [key], *period_ms))
+            party = own = replace(own, key=next(listed, own.key))
         own_keys = {own.key, *own.linked}
         held = {
             key

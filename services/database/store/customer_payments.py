@@ -25,6 +25,7 @@ from tallystick.services.database.store.fraud_histories import erase_histories
 from tallystick.services.database.tables.customers import CUSTOMER_LIMITS, CUSTOMER_PAYMENTS
 from tallystick.services.personal_data.identifiers import name_identifier
 from tallystick.services.personal_data.name_index import read_identifiers
+from tallystick.services.personal_data.person_keys import ID_BYTES
 from tallystick.services.personal_data.record_kinds import (
     DataSubject,
     Record,
@@ -83,6 +84,14 @@ class CustomerPayment(NamedTuple):
     """The limit and the observed amount, for compliance officers."""
     is_counted: bool | None = None
     """Whether it counts towards the customer's limits although its message has been erased."""
+    spellings: bytes | None = None
+    """The ids that the customer's account had under other spellings at the time, concatenated."""
+
+    @property
+    def spelling_ids(self) -> list[bytes]:
+        """The ids in `spellings`, such as that of an IBAN's national account number."""
+        joined = self.spellings or b""
+        return [joined[start : start + ID_BYTES] for start in range(0, len(joined), ID_BYTES)]
 
     @property
     def key(self) -> tuple[bytes, bytes]:

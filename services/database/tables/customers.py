@@ -25,6 +25,7 @@ CUSTOMER_PAYMENTS: Final = Table(
     Column("limit_action", String(8)),
     Column("limit_reason", Text),
     Column("is_counted", Boolean),
+    Column("spellings", LargeBinary),
     info={"owner": "database"},
 )
 """One row per payment, with the fields of `CustomerPayment`."""

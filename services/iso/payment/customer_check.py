@@ -11,7 +11,7 @@ attests like the match of a monitoring rule. The ledger then holds the payment f
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import cache
 from typing import Final, NamedTuple
@@ -42,7 +42,6 @@ from tallystick.services.iso.messages.payment_status import (
 )
 from tallystick.services.iso.store.customers import (
     IdentifiedPayment,
-    add_other_spellings,
     identify_customers,
 )
 from tallystick.services.iso.store.holder_accounts import AccountGroup, load_holder_accounts
@@ -177,8 +176,7 @@ class CustomerCheck:
         identified = identify_customers(snapshot, self.vault, self.own_agent, drafts)
         limits: Sequence[Sequence[_AppliedLimit]] = [()] * len(identified)
         if identified and self.limits.limits:
-            owners = add_other_spellings(snapshot, self.vault, self.bank, identified)
-            limits = self._find_limits(snapshot, identified, owners, now_ms)
+            limits = self._find_limits(snapshot, identified, now_ms)
         return [
             _Candidate(row, payment.exponent, applied)
             for payment, (row, _), applied in zip(payments, identified, limits, strict=True)
@@ -188,7 +186,6 @@ class CustomerCheck:
         self,
         snapshot: ReadSnapshot,
         payments: Sequence[IdentifiedPayment],
-        owners: Mapping[str, bytes],
         now_ms: int,
     ) -> list[list[_AppliedLimit]]:
         """Return the limits of each payment's account, and then those of its holders."""
@@ -209,7 +206,7 @@ class CustomerCheck:
         for row, identifiers in payments:
             accounts = list_linked_accounts(row.account) if row.account else ()
             marks = (*identifiers, *map(ledger_account_identifier, accounts))
-            people: tuple[bytes, ...] = tuple(filter(None, (row.person, *map(owners.get, marks))))
+            people: tuple[bytes, ...] = tuple(filter(None, (row.person, *row.spelling_ids)))
             if row.person and any(mark.startswith(NUMBER_MARK) for mark in marks):
                 people += self.vault.get_ids_and_identifiers(row.person)[0]
             groups.append(AccountGroup(people, accounts, marks))

@@ -108,28 +108,41 @@ def identify_customers(
     for index, person, other, sealed in rows:
         payment = results[index].payment._replace(person=person, counterparty=other, sealed=sealed)
         results[index] = results[index]._replace(payment=payment)
-    return results
+    return _add_other_spellings(snapshot, vault, bank, results)
 
 
-def add_other_spellings(
-    snapshot: ReadSnapshot, vault: Vault, bank: int, payments: list[IdentifiedPayment]
-) -> dict[str, bytes]:
-    """Add to each payment the identifiers and the ledger account that its customer has under other
-    spellings of their account, such as an IBAN's BBAN. Return the person id of each spelling.
+def _add_other_spellings(
+    snapshot: ReadSnapshot, vault: Vault, bank: int, payments: Sequence[IdentifiedPayment]
+) -> list[IdentifiedPayment]:
+    """Return the payments with the ids, the identifiers and the ledger account that each customer
+    has under other spellings of their account, such as an IBAN's BBAN.
     """
     spellings = vault.find_spellings({mark for item in payments for mark in item.identifiers})
-    people = {mark: id_ for group in spellings.values() for mark, id_ in group.items()}
-    entries = find_entries(snapshot.connection, vault, bank, people)
+    other_ids = [
+        {
+            other: id_
+            for mark in marks
+            for other, id_ in spellings.get(mark, {}).items()
+            if id_ != payment.person
+        }
+        for payment, marks in payments
+    ]
+    if not any(other_ids):
+        return list(payments)
+    entries = find_entries(snapshot.connection, vault, bank, set[str]().union(*other_ids))
     directory = {mark: matches[0].payee for mark, matches in entries.items()}
     own_accounts = _select_customer_accounts(snapshot, bank, directory)
-    for index, (payment, marks) in enumerate(payments if people else ()):
-        others = [other for mark in marks for other in spellings.get(mark, ())]
-        payees = [directory[mark] for mark in others if mark in directory]
-        others += [mark for payee in payees for mark in payee.unique_identifiers]
+    results = []
+    for (payment, marks), ids in zip(payments, other_ids, strict=True):
+        payees = [directory[mark] for mark in ids if mark in directory]
+        listed_marks = [mark for payee in payees for mark in payee.unique_identifiers]
         accounts = (payee.account for payee in payees if payee.account in own_accounts)
-        row = payment._replace(account=payment.account or next(accounts, None))
-        payments[index] = IdentifiedPayment(row, (*marks, *others))
-    return people
+        row = payment._replace(
+            account=payment.account or next(accounts, None),
+            spellings=b"".join(sorted(set(ids.values()))) or None,
+        )
+        results.append(IdentifiedPayment(row, (*marks, *ids, *listed_marks)))
+    return results
 
 
 def _list_customer_numbers(message: Message) -> list[str]:

@@ -55,8 +55,8 @@ PER_BATCH = {
     "reads": 5,  # approvals, routes, customers, the other bank's descriptor, and freezes
     "durable commits": 3,  # the messages, all that precedes their submission, and the responses
     "statements": 36,
-    "key reads": 5,
-    "key statements": 5,
+    "key reads": 6,
+    "key statements": 6,
     "decryptions": 1,  # the directory's entry for the other bank
     "thread jobs": 13,
     "node requests": 2,  # the lookup of the ids, from one validator, and the submission

@@ -84,6 +84,26 @@ async def test_customer_is_counted_with_linked_ledger_accounts(bank):
     assert await bank.read_alerts() == [(ERIKA[0], 1), (bank.savings.account, 1)]
 
 
+@pytest.mark.parametrize("is_listed", [False, True])
+async def test_iban_and_its_national_number_are_one_customer(bank, is_listed):
+    bank.set_rules(*STRUCTURING, fields='action = "hold"')
+    national = ERIKA[0], ERIKA[1][4:]
+    if is_listed:
+        await bank.screening.name(bank.checking, *ERIKA)
+    assert await bank.pay(make_order(ERIKA, 900), make_order(MAX, 900)) == [SETTLED] * 2
+    assert await bank.pay(make_order(national, 900), make_order(ERIKA, 900)) == [SETTLED, HELD]
+    await bank.restart_service(with_state=False)
+    await bank.pay(make_order(BAKER, 1))  # the service reads the history again
+    assert await bank.pay(make_order(national, 900), make_order(MAX, 900)) == [HELD, SETTLED]
+
+
+async def test_credits_to_an_iban_and_its_national_number_are_counted_together(bank):
+    bank.set_rules("new_payers_24h >= 2", fields='direction = "incoming"')
+    await bank.receive(BAKER, (ERIKA[0], ERIKA[1][4:]), 10)
+    await bank.receive(("Ann", "7"), ERIKA, 10)
+    assert await bank.read_alerts() == [(ERIKA[0], 1)]
+
+
 async def test_incoming_rule_counts_the_debtors_of_each_creditor(bank):
     bank.set_rules("new_payers_24h >= 2", fields='direction = "incoming"')
     for debtor, creditor in ((BAKER, ERIKA), (BAKER, ERIKA), (("Ann", "7"), MAX)):

@@ -383,6 +383,14 @@ def test_monitoring_sums_a_customers_accounts_and_payments_in_flight(staff, bank
     assert ": Ida" in officer.open(case).text
 
 
+def test_monitoring_counts_a_national_number_for_the_holder_of_its_iban(staff, bank):
+    first, second = new_ibans(2)
+    bank.set_rules("sent_24h > 100", fields='action = "hold"')
+    staff.import_rows(holder("Uta", first), holder("Uta", second))
+    assert staff.pay("Uta", first[4:], 60) == Status.SETTLED
+    assert staff.pay("Uta", second, 60) == Status.HELD
+
+
 def test_reused_account_is_split_by_its_holding_dates(staff, bank):
     (iban,) = new_ibans(1)
     staff.pay("Gesa Alt", iban, 321)
