@@ -47,7 +47,7 @@ class CustomerLookup:
         self, snapshot: ReadSnapshot, ids: Iterable[bytes], accounts: Collection[bytes]
     ) -> None:
         """Read what is needed for the payments with these ids, between these accounts."""
-        self._rows = load_customer_payments(snapshot.connection, ids)
+        self._rows = load_customer_payments(snapshot.connection, ids, with_spellings=True)
         customer_accounts = {row.account for row in self._rows.values() if row.account}
         people = {row.person for row in self._rows.values() if row.person}
         spellings = {id_ for row in self._rows.values() for id_ in row.spelling_ids}

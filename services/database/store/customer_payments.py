@@ -15,6 +15,7 @@ from sqlalchemy import (
     delete,
     func,
     insert,
+    inspect,
     select,
     tuple_,
     update,
@@ -42,6 +43,9 @@ _COLUMNS: Final = CUSTOMER_PAYMENTS.c
 
 
 _BY_IDS: Final = select(CUSTOMER_PAYMENTS).where(_COLUMNS.id.in_(bindparam("ids", expanding=True)))
+_BY_IDS_WITHOUT_SPELLINGS: Final = _BY_IDS.with_only_columns(
+    *(column for column in _COLUMNS if column is not _COLUMNS.spellings)
+)
 _INSERT_BY_DIALECT: Final = {
     "sqlite": sqlite.insert(CUSTOMER_PAYMENTS).on_conflict_do_nothing(),
     "postgresql": postgresql.insert(CUSTOMER_PAYMENTS).on_conflict_do_nothing(),
@@ -111,14 +115,26 @@ def add_customer_payments(connection: Connection, payments: Sequence[CustomerPay
 
 
 def load_customer_payments(
-    connection: Connection, ids: Iterable[bytes]
+    connection: Connection, ids: Iterable[bytes], *, with_spellings: bool = False
 ) -> dict[tuple[bytes, bytes], CustomerPayment]:
-    """Return the payments that have these ids, by id and payer."""
+    """Return the payments that have these ids, by id and payer. `spellings` is read on request."""
+    reads_spellings = with_spellings and _has_spellings_column(connection)
+    query = _BY_IDS if reads_spellings else _BY_IDS_WITHOUT_SPELLINGS
     return {
         (row.id, row.payer): CustomerPayment(*row)
         for batch in batched(ids)
-        for row in connection.execute(_BY_IDS, {"ids": batch})
+        for row in connection.execute(query, {"ids": batch})
     }
+
+
+def _has_spellings_column(connection: Connection) -> bool:
+    """A replay or a backtest can read a store of release 0.6.0 before its migration."""
+    name = _COLUMNS.spellings.name
+    if name not in connection.info:
+        columns = inspect(connection).get_columns(CUSTOMER_PAYMENTS.name)
+        if any(column["name"] == name for column in columns):
+            connection.info[name] = True  # it is never dropped
+    return name in connection.info
 
 
 def count_customer_payments(connection: Connection, keys: Iterable[bytes]) -> int:
