@@ -157,6 +157,6 @@ def _load_page_data(
 def _chart_time_range(data: QueuePageData) -> tuple[int, int]:
     """Return the charts' time range: the business hours once open, or else the date so far."""
     first_ms, last_ms = data.liquidity.period.begin_ms, data.as_of.time_ms
-    if data.status is not None and data.status.phase is not Phase.CLOSED:
+    if data.status and data.status.day and data.status.phase is not Phase.CLOSED:
         first_ms, last_ms = data.status.day.open_ms, data.status.day.close_ms - 1
     return first_ms // HOUR_MS * HOUR_MS, (last_ms // HOUR_MS + 1) * HOUR_MS
