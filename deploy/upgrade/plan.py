@@ -38,6 +38,10 @@ HUB_CHANGES: Final = (
         "A pacs.004 for a credit that the hub has not received gets an admi.002, and its file is not "
         "stored. It got PDNG before. The hub must send it again once it has the credit."
     ),
+    (
+        "A pain.001 order without a UETR gets RJCT DU03 if an order in another file has the same "
+        "accounts, EndToEndId, amount and date, and was not rejected. It was paid before."
+    ),
 )
 """What this release changes for every payment hub. The changelog has the same table."""
 
