@@ -59,6 +59,10 @@ HUB_CHANGES: Final = (
         "GET /v1/iso20022/{uetr} answers like a pacs.028. It gives PDNG instead of 404 if only an "
         "incoming payment has the UETR, or if the books cannot show that the payment is unknown."
     ),
+    (
+        "A pain.001 order without a UETR gets RJCT DU03 if an order in another file has the same "
+        "accounts, EndToEndId, amount and date, and was not rejected. It was paid before."
+    ),
 )
 """What this release changes for every payment hub. The changelog has the same table."""
 
