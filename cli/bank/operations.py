@@ -76,6 +76,7 @@ def install(
     command again after `bank setup` and after an upgrade.
     """
     from tallystick.deploy.bank.instances import select_instance
+    from tallystick.deploy.bank.restore_record import require_new_tokens
     from tallystick.deploy.bank.services import find_bank_folder
     from tallystick.deploy.bank.units import build_units, check_not_running
     from tallystick.deploy.bank.upgrade_step import require_confirmed_bank
@@ -83,6 +84,7 @@ def install(
     require_root(only_print)
     folder = find_bank_folder(file)
     require_confirmed_bank(folder)
+    require_new_tokens(folder)
     selected = select_instance(folder, instance)
     name = name or (f"{folder.name}-{selected.name}" if selected else folder.name)
     units = build_units(folder, name, Path("/"), with_node=with_node, instance=selected)
@@ -112,6 +114,7 @@ def export_for_kubernetes(
     --move-node option also moves the validator's double-sign guard, so the validator can no longer
     start from its original folder.
     """
+    from tallystick.deploy.bank.restore_record import require_new_tokens
     from tallystick.deploy.bank.services import find_bank_folder
     from tallystick.deploy.kubernetes.export import (
         NODE_ARCHIVE,
@@ -121,6 +124,7 @@ def export_for_kubernetes(
     )
 
     folder = find_bank_folder(file)
+    require_new_tokens(folder)
     name = choose_object_name(folder, name)
     export = KubernetesExport(folder, name, [path.resolve() for path in mounted or ()])
     export.write(out)

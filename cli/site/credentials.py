@@ -8,8 +8,8 @@ import typer
 from tallystick.cli.founding.options import Folder, exit_on_error
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import print_result
+from tallystick.deploy.bank.issuer_rotation import rotate_token_issuer
 from tallystick.deploy.site.certificates import renew_certificates
-from tallystick.deploy.site.issuer import rotate_token_issuer
 from tallystick.deploy.site.revocation import revoke_access_token
 from tallystick.network.transport.tls import VALID_DAYS
 
@@ -64,23 +64,20 @@ def rotate_issuer(
     Running services load their new tokens. If the command is interrupted, run it again.
     """
     with exit_on_error():
-        kid, tokens_dir, names, statuses = rotate_token_issuer(folder, grace_hours)
-    pending = [name for name, code in statuses.items() if code not in (200, 403)]
+        kid, tokens_dir, names, grace_hours, warnings = rotate_token_issuer(folder, grace_hours)
     deadline = f"within {grace_hours} hours" if grace_hours else "now"
     lines = [
         f"The issuer's key is now {kid}. Signed again in {tokens_dir}: {', '.join(names)}.",
         f"Replace every copy of a token outside that folder {deadline}.",
         "Make a new backup, because earlier ones have only the old key.",
+        *(f"warning: {warning}" for warning in warnings.values()),
     ]
-    for name in pending:
-        problem = "refuses the new tokens" if statuses[name] == 401 else "has not seen the new key"
-        lines.append(f"warning: {name} {problem}, and may still accept the old key's tokens")
     if not grace_hours:
         lines.append(
             "After a theft, have each other party that accepts your tokens copy tokens/jwks.json "
             "into `keys` in issuers.toml. Otherwise a server that loses its data trusts the old key."
         )
-    print_result(as_json, {"kid": kid, "tokens": names, "pending": pending}, *lines)
+    print_result(as_json, {"kid": kid, "tokens": names, "pending": list(warnings)}, *lines)
 
 
 def revoke_token(

@@ -21,9 +21,8 @@ _ERASURE_LOGS_LOST = (
 )
 
 _SCREENING_RESTORED = (
-    "Warning: no payment is attested as clear until you import every sanctions list again. First"
-    " repeat the freezes of hub customers that are newer than the backup. Import newer payees and"
-    " customers before your hub resumes."
+    "Warning: no payment is attested as clear until you import every sanctions list again. Import"
+    " newer payees and customers before your hub resumes."
     " No clearance counts now: your officers get each hit again with its party's next payment."
     " Check the blocked amounts with `tallystick fraud screening payments`."
 )

@@ -41,7 +41,7 @@ from tallystick.deploy.bank.ledger_checks import (
 )
 from tallystick.deploy.bank.listed_banks import check_directory
 from tallystick.deploy.bank.reserve_setup import check_reserve_service
-from tallystick.deploy.bank.restored_folder import check_lost_revocations
+from tallystick.deploy.bank.restore_record import trusts_backup_tokens
 from tallystick.deploy.bank.root_key_files import list_root_key_files
 from tallystick.deploy.bank.services import (
     BOOKS,
@@ -362,7 +362,9 @@ class BankChecks:
         if self._folder.approval_file.exists():
             message = f"{self._folder.approval_file} has not been applied."
             yield (), warning_finding("set-up", message, f"Have it signed, and run: {self._setup}")
-        yield from (((), finding) for finding in check_lost_revocations(self._folder.path))
+        if trusts_backup_tokens(self._folder.path):
+            message = "This folder was restored, and does not start until its tokens are replaced."
+            yield _PAYMENTS, error_finding("restore", message, self._setup)
         yield from self._check_expiries()
 
     def _check_expiries(self) -> Iterator[Result]:

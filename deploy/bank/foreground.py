@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 
 from tallystick.deploy.bank.instances import DRAIN_DELAY_S, select_instance
+from tallystick.deploy.bank.restore_record import require_new_tokens
 from tallystick.deploy.bank.restored_folder import prepare_observer
 from tallystick.deploy.bank.runner import SHUTDOWN_S_MAX, BankRunner
 from tallystick.deploy.bank.settings import InstanceSettings
@@ -28,6 +29,7 @@ def run_bank(
 ) -> int:
     """Run one of the bank's instances, by default this machine's, and return the exit code."""
     require_confirmed_bank(folder)
+    require_new_tokens(folder)
     if instance := select_instance(folder, instance_name):
         os.environ.setdefault(DRAIN_DELAY_VARIABLE, str(DRAIN_DELAY_S))
     if instance is None or instance.node:

@@ -7,6 +7,8 @@ from typing import Literal, NamedTuple
 
 from tallystick.common.errors import OperationalError, format_error
 from tallystick.deploy.bank.monitoring_setup import share_rules
+from tallystick.deploy.bank.restore_record import trusts_backup_tokens
+from tallystick.deploy.bank.restored_folder import ISSUER_ROTATION, replace_restored_tokens
 from tallystick.deploy.bank.setup_run import Plan, SetupRun, Signing, open_setup
 from tallystick.deploy.bank.upgrade_step import (
     check_bank_upgrade,
@@ -69,6 +71,8 @@ async def reconcile_bank(
         if request.may_change(upgrade):
             await share_rules(setup.context)
         plan = await setup.plan(reappoint=request.reappoints)
+        if trusts_backup_tokens(setup.context.folder.path):
+            plan.final.append(ISSUER_ROTATION)
         if upgrade is not None:
             check_bank_upgrade(setup.context, upgrade, plan)
         signers = () if review is None else review(setup, plan, upgrade)
@@ -83,11 +87,13 @@ async def reconcile_bank(
             if await setup.collect_signatures(signing):
                 return SetupResult(setup, plan, upgrade, "awaiting_signatures", plan.missing_banks)
             await confirm_bank_upgrade(setup.store, upgrade)
+        status: SetupStatus = "awaiting_signatures"
+        missing = plan.missing_banks
         try:
-            if not await setup.apply(signing):
-                return SetupResult(setup, plan, upgrade, "awaiting_signatures", plan.missing_banks)
-            missing = await setup.wait_for_banks(plan.missing_banks, request.timeout_s)
+            if await setup.apply(signing):
+                missing = await setup.wait_for_banks(missing, request.timeout_s)
+                status = "awaiting_banks" if missing else "complete"
+            await replace_restored_tokens(setup.context, report)
         except (OSError, OperationalError, WalletError) as error:
             raise SetupIncomplete(error) from error
-        status: SetupStatus = "awaiting_banks" if missing else "complete"
         return SetupResult(setup, plan, upgrade, status, missing)

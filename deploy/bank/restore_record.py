@@ -1,15 +1,37 @@
-"""Marks a bank's folder as restored, so that `bank setup` warns about lost revocations."""
+"""Recognizes a restored bank folder, which lacks the revocations of tokens since its backup."""
 
+import json
 from contextlib import suppress
+from hashlib import sha256
 from pathlib import Path
+from shlex import quote
 from typing import Final
 
 from tallystick.common.atomic_files import write_output
+from tallystick.common.errors import OperationalError
 
 RESTORE_RECORD: Final = "restored-from.json"
 """A backup's manifest, which marks a folder that was copied from that backup."""
 BACKUP_RECORD: Final = Path("run", "last-backup.json")
 """The latest backup's manifest. A folder that was copied from a backup lacks it."""
+_ISSUER_KEYS: Final = "tokens/jwks.json"
+
+
+def trusts_backup_tokens(folder: Path) -> bool:
+    """Return whether the folder was restored, and its token issuer still has the backup's key."""
+    if not (record := folder / RESTORE_RECORD).exists():
+        return False
+    checksum = sha256((folder / _ISSUER_KEYS).read_bytes()).hexdigest()
+    return bool(json.loads(record.read_bytes())["files"].get(_ISSUER_KEYS) == checksum)
+
+
+def require_new_tokens(folder: Path) -> None:
+    """Raise `OperationalError` if the folder's servers would accept the tokens of its backup."""
+    if trusts_backup_tokens(folder):
+        raise OperationalError(
+            f"{folder} was restored from a backup, so it accepts tokens that were revoked since. "
+            f"To replace all tokens, run: tallystick bank setup {quote(str(folder))}"
+        )
 
 
 def mark_restored_folder(books_backup: Path, books_config: Path) -> None:

@@ -3,18 +3,17 @@ of tokens, and an observer's ledger.
 """
 
 import asyncio
-import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
-from shlex import quote
 from typing import Final
 
-from tallystick.deploy.bank.layout import locate_profile
-from tallystick.deploy.bank.restore_record import RESTORE_RECORD
+from tallystick.deploy.bank.issuer_rotation import rotate_token_issuer
+from tallystick.deploy.bank.layout import HUB_TOKEN, locate_profile
+from tallystick.deploy.bank.restore_record import trusts_backup_tokens
 from tallystick.deploy.bank.services import NODE, SETTINGS_FILES, list_services
 from tallystick.deploy.bank.settings import to_login
 from tallystick.deploy.bank.setup_context import Change, SetupContext
-from tallystick.deploy.doctor.findings import Finding, warning_finding
+from tallystick.deploy.bank.token_renewal import COPY_REMEDY
 from tallystick.deploy.founding.node_process import is_node_running, needs_snapshot
 from tallystick.deploy.validator.ledger_download import compute_retention_start_ms, download_ledger
 from tallystick.network.proofs.governance_records import APPOINTMENT, ROLE, SETTLEMENT_ACCOUNT
@@ -22,9 +21,11 @@ from tallystick.network.wire.transactions import NO_ACCOUNT
 from tallystick.node.config import load_config as load_node
 from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
 from tallystick.server.auth.tokens import Scope
-from tallystick.services.books.backup.manifest import hash_file
 
-_ISSUER_KEYS: Final = "tokens/jwks.json"
+ISSUER_ROTATION: Final = (
+    "Replace the token issuer's key, because this folder was restored from a backup. Every earlier "
+    "token ends, also those of the original folder."
+)
 _VALIDATOR_TIMEOUT_S: Final = 60.0
 _REMOVED: Final = (
     "this person has been removed on the ledger, so this file may be from an older backup. Set-up "
@@ -76,22 +77,19 @@ async def _fetch_staff_keys(context: SetupContext) -> dict[str, set[str]]:
     }
 
 
-def check_lost_revocations(folder: Path) -> Iterator[Finding]:
-    """Warn while a restored folder trusts the tokens that its backup trusted."""
-    if not (record := folder / RESTORE_RECORD).exists():
+async def replace_restored_tokens(context: SetupContext, report: Callable[[str], None]) -> None:
+    """Replace the issuer's key if the folder was restored. That also ends the wallet's token."""
+    if not trusts_backup_tokens(context.folder.path):
         return
-    backup = json.loads(record.read_bytes())
-    if backup["files"].get(_ISSUER_KEYS) == hash_file(folder / _ISSUER_KEYS):
-        message = (
-            f"This folder is from the backup of {backup['created_at'][:10]}. Tokens that were "
-            "revoked since are valid again, and later changes of bank.toml are lost."
-        )
-        remedy = (
-            "Bring bank.toml up to date and apply it. Then run `tallystick network rotate-issuer "
-            f"--folder {quote(str(folder))} --grace-hours 0`, or delete {record} if no token was "
-            "revoked."
-        )
-        yield warning_finding("restore", message, remedy)
+    rotation = await asyncio.to_thread(rotate_token_issuer, context.folder.path, 0)
+    report(f"done: {ISSUER_ROTATION}")
+    names = sorted(rotation.token_names, key=lambda name: name != HUB_TOKEN)
+    context.warn(
+        f"Every earlier token is now refused. These were replaced: {', '.join(names)}. "
+        f"{COPY_REMEDY} Issue any other token again with `tallystick network token`."
+    )
+    for warning in rotation.warnings.values():
+        context.warn(warning)
 
 
 def prepare_observer(

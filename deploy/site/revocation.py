@@ -44,6 +44,8 @@ def revoke_access_token(folder: Path, token: str) -> Revocation:
         f'For a server outside {folder}, have its operator add "{token_id}" to `revoked` for the '
         f"issuer {issuer} in issuers.toml."
     )
+    if issuer == key.url:
+        advice += " `network rotate-issuer --grace-hours 0` ends all your tokens on every server."
     if not files:
         raise OperationalError(f"no server in {folder} trusts this token's issuer. {advice}")
     return Revocation(issuer, token_id, files, advice)

@@ -110,8 +110,7 @@ def restore_last_backup(bank: ProductionBank) -> None:
     bank.hub = PaymentHub(bank.bic, bank.iso_config.with_name("messages"))
     bank.run("books", "restore", backup["books"], "--config=books/books.toml", "--yes")
     download_list(bank)
-    assert "rotate-issuer" in bank.run("bank", "setup", "--yes")
-    bank.run("network", "rotate-issuer", "--folder=.", "--grace-hours=0")
+    assert "Every earlier token is now refused" in bank.run("bank", "setup", "--yes")
     start_services(bank, 0)
 
 

@@ -761,13 +761,16 @@ def test_bank_with_an_observer_is_restored_without_its_removed_people(
     shutil.copytree(backup["folder"], beta.folder)
     run("books", "restore", backup["books"], "--config", beta.folder / "books/books.toml", "--yes")
     (beta.folder / "own.csv").write_text(LIST)
-    for _ in range(2):
+    assert "was restored from a backup" in run("bank", "run", beta.folder, code=1).output
+    assert "Replace the token issuer's key" in beta.fail_setup("--dry-run")
+    for is_first in (True, False):
         output = beta.fail_setup(*beta.unlock("Anna Meier"))
         assert re.findall(r"(\S+): this person has been", output) == [
             "approvers.Ben",
             "reviewers.Dev",
         ]
-        assert "rotate-issuer" in output
+        assert ("These were replaced: hub, " in output) == is_first
+    tokens.append((beta.folder / "tokens/payees.jwt").read_text())
     messages = []
     restored_folder.prepare_observer(beta.folder, messages.append, with_node=False)
     assert "omit --no-node" in messages[0]
@@ -776,13 +779,13 @@ def test_bank_with_an_observer_is_restored_without_its_removed_people(
         restored_folder.prepare_observer(beta.folder, print, with_node=True)
         assert (beta.folder / "node/data/ledger").exists()
     with beta.running("--node"):
-        assert list(map(beta.request_status, tokens)) == [401, 401, 200]
+        assert list(map(beta.request_status, tokens)) == [401, 401, 401, 200]
 
     rotation = run("network", "rotate-issuer", "--folder", beta.folder, "--grace-hours=0")
     assert "copy tokens/jwks.json into `keys`" in rotation.output
     report = beta.set_up("--reappoint", *beta.unlock("Anna Meier"))
     assert re.findall(r"This adds (\w+)", str(report["plan"])) == ["Ben", "Dev"]
-    assert "rotate-issuer" not in str(report["warnings"])
+    assert "issuer's key" not in str(report["plan"])
 
 
 def test_approver_signs_changes_of_the_settlement_account(network) -> None:

@@ -6,8 +6,7 @@ import time
 import pytest
 from joserfc.jwk import ECKey
 
-from tallystick.deploy.bank.restore_record import mark_restored_folder
-from tallystick.deploy.bank.restored_folder import check_lost_revocations
+from tallystick.deploy.bank.restore_record import mark_restored_folder, trusts_backup_tokens
 from tallystick.deploy.credentials.token_files import read_token
 from tallystick.deploy.credentials.tokens import issue_token
 from tallystick.services.books.backup.manifest import hash_file
@@ -27,7 +26,7 @@ def test_party_without_services_is_told_to_renew(tmp_path, capsys, days, token_i
 
 
 @pytest.mark.parametrize("is_copy", [True, False])
-def test_folder_from_an_unmarked_backup_warns_about_revocations(tmp_path, is_copy) -> None:
+def test_folder_from_an_unmarked_backup_needs_new_tokens(tmp_path, is_copy) -> None:
     folder = tmp_path / "bank"
     for name in "bank.toml", "tokens/jwks.json", *([] if is_copy else ["run/last-backup.json"]):
         (folder / name).parent.mkdir(exist_ok=True)
@@ -36,4 +35,4 @@ def test_folder_from_an_unmarked_backup_warns_about_revocations(tmp_path, is_cop
     manifest = {"created_at": "2026-01-05T02:00:00Z", "files": files}
     (tmp_path / "manifest.json").write_text(json.dumps(manifest))
     mark_restored_folder(tmp_path / "books-1", folder / "books/books.toml")
-    assert bool(list(check_lost_revocations(folder))) == is_copy
+    assert trusts_backup_tokens(folder) == is_copy

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 from joserfc import jwt
 from joserfc.jwk import ECKey
 
+from tallystick.deploy.bank import issuer_rotation
 from tallystick.deploy.credentials import tokens
-from tallystick.deploy.site import issuer
 from tallystick.server.auth.key_rotation import apply_rotations
 
 
@@ -26,7 +26,7 @@ def test_rotation_signs_no_forged_token_and_resumes_after_an_interruption(tmp_pa
     (folder / "forged.jwt").write_text(forged)
 
     key = tokens.rotate_issuer_key(folder, interrupted, 0)
-    issuer._sign_tokens_again(SimpleNamespace(path=tmp_path, name="bank-a"), key, 0)
+    issuer_rotation._sign_tokens_again(SimpleNamespace(path=tmp_path, name="bank-a"), key, 0)
 
     files = folder.glob("*.jwt")
     signed = {path.stem for path in files if tokens.read_signed_claims(path.read_text(), [key])}

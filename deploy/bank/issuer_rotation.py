@@ -11,6 +11,7 @@ from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
 from tallystick.common.fallback_tokens import read_unverified_claims
 from tallystick.common.terminal_output import print_warning
+from tallystick.deploy.bank.restore_record import trusts_backup_tokens
 from tallystick.deploy.credentials.tokens import (
     IssuerSigningKey,
     load_issuer,
@@ -22,7 +23,6 @@ from tallystick.deploy.local_network.network_init import TOKEN_DAYS
 from tallystick.deploy.onboarding.node_setup import quote_toml
 from tallystick.deploy.onboarding.token_issuers import ISSUERS_FILE
 from tallystick.deploy.settings_edits import read_text_and_values
-from tallystick.deploy.site.files import list_servers
 from tallystick.server.auth.key_rotation import apply_rotations
 from tallystick.wallet.tabular.text_encoding import decode_secret
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent, Timeouts
@@ -38,13 +38,17 @@ class IssuerRotation(NamedTuple):
     kid: str | None
     tokens_dir: Path
     token_names: list[str]
-    statuses: dict[str, int]
-    """By node: the HTTP status for a new token, or 0 for no response."""
+    grace_hours: int
+    warnings: dict[str, str]
+    """By name, for each node that has not accepted a new token."""
 
 
 def rotate_token_issuer(folder: Path, grace_hours: int) -> IssuerRotation:
-    """Replace the key. The old key's tokens stay valid for `grace_hours`."""
+    """Replace the key. The old key's tokens stay valid for `grace_hours`, unless the folder was
+    restored, which may have made revoked ones valid again.
+    """
     party = PartyFolder.load(folder)
+    grace_hours = 0 if trusts_backup_tokens(party.path) else grace_hours
     tokens_dir, now_s = party.path / "tokens", unix_ms() // 1_000
     network = NetworkFile.load(party.path)
     valid_until_s = now_s + grace_hours * 3_600 if grace_hours else 0  # clocks may differ
@@ -52,7 +56,21 @@ def rotate_token_issuer(folder: Path, grace_hours: int) -> IssuerRotation:
     names = _sign_tokens_again(party, key, now_s)
     _update_trusted_keys(party.path, key)
     statuses = asyncio.run(_probe_nodes(network, party.read_token(party.name)))
-    return IssuerRotation(key.kid, tokens_dir, names, statuses)
+    warnings = {
+        node: _describe_pending_node(node, status, tokens_dir)
+        for node, status in statuses.items()
+        if status not in (200, 403)
+    }
+    return IssuerRotation(key.kid, tokens_dir, names, grace_hours, warnings)
+
+
+def _describe_pending_node(node: str, status: int, tokens_dir: Path) -> str:
+    if status != 401:
+        return f"{node} has not seen the new key, and accepts the old key's tokens until it does."
+    return (
+        f"{node} refuses the new tokens, and may still accept earlier ones. Have its operator copy "
+        f"{tokens_dir / 'jwks.json'} into your issuer's `keys` in {ISSUERS_FILE}."
+    )
 
 
 def _sign_tokens_again(party: PartyFolder, key: IssuerSigningKey, now_s: int) -> list[str]:
@@ -84,10 +102,6 @@ def _list_recent_keys(tokens_dir: Path, key: IssuerSigningKey) -> list[ECKey]:
 
 def _update_trusted_keys(folder: Path, key: IssuerSigningKey) -> None:
     """Record the rotation in the party's own files, for servers that see no new token soon."""
-    jwks = folder / "tokens" / "jwks.json"
-    write_output(
-        jwks, apply_rotations(jwks.read_text("utf-8-sig"), key.url, key.rotations).encode()
-    )
     for path in folder.glob(f"*/{ISSUERS_FILE}"):
         text, document = read_text_and_values(path)
         for table in document.get("issuer", ()):
@@ -96,12 +110,17 @@ def _update_trusted_keys(folder: Path, key: IssuerSigningKey) -> None:
                 write_output(
                     path, text.replace(quote_toml(table["keys"]), quote_toml(keys)).encode()
                 )
+    jwks = folder / "tokens" / "jwks.json"  # last, because it lets a restored folder start
+    write_output(
+        jwks, apply_rotations(jwks.read_text("utf-8-sig"), key.url, key.rotations).encode()
+    )
 
 
 async def _probe_nodes(network: NetworkFile, token: str) -> dict[str, int]:
     """Show a token to every node, and return each one's HTTP status, or 0 for no response."""
     timeouts = Timeouts(connect_s=_PROBE_TIMEOUT_S)
-    endpoints = Endpoints(list_servers(network), Credentials(token.strip()), timeouts)
+    nodes = *network.endpoints, *network.observers, *network.fallbacks
+    endpoints = Endpoints(nodes, Credentials(token.strip()), timeouts)
 
     async def probe(node: Endpoint) -> tuple[str, int]:
         try:
