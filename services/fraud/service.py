@@ -49,8 +49,9 @@ from tallystick.services.fraud.score_recorder import (
 from tallystick.services.fraud.score_requests import ScoreRequestHandler
 from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.fraud.screening.composition import open_screener
-from tallystick.services.fraud.screening.control_sender import send_controls
+from tallystick.services.fraud.screening.control_sender import open_attester_wallet, send_controls
 from tallystick.services.fraud.screening.enforcement import Control, HitEnforcement
+from tallystick.services.fraud.screening.freeze_recorder import FreezeRecorder
 from tallystick.services.fraud.screening.refusal_watch import watch_refusals
 from tallystick.services.fraud.screening.rescreening import BackgroundScreening
 from tallystick.services.fraud.screening.screener import Screener
@@ -204,6 +205,13 @@ async def _plan_instance_jobs(
     path = config.state.with_suffix(".witness")
     witness = RestoreWitness(database, screener.vault, path, checks_server=True)
     await witness.start()
+    if signer is not None and config.token is not None:
+        open_wallet = partial(open_attester_wallet, config)
+        recorder = FreezeRecorder(screener, AccountId(account), signer, open_wallet)
+        if not screener.lists:  # or this process has already checked, and its witness has watched
+            await recorder.start()
+        jobs.append(recorder.finish_start)
+        active_jobs.append(recorder.run)
     await screener.reload_lists()
     stream.progress.screening = screener.status
     background = BackgroundScreening(screener)

@@ -34,6 +34,7 @@ from tallystick.services.books.sync.alerts import (
     raise_alert,
     resolve_alert,
 )
+from tallystick.services.compliance.restores.account_stops import report_unreadable_stops
 from tallystick.services.database.generations.table_generations import (
     initialize_books,
     read_generation_state,
@@ -147,6 +148,8 @@ async def repair(
     differences = await find_key_store_differences(books)
     await asyncio.to_thread(log_erasures, vault, sorted(differences.unfinished_erasures))
     unreadable_ids = differences.ids_without_key if discard_unreadable else set()
+    if differences.ids_without_key:
+        await database.write_durably(report_unreadable_stops, vault, unix_ms())
     record_count = key_count = 0
     for batch in batched(sorted(differences.unfinished_erasures | unreadable_ids)):
         record_count += await database.write_durably(_repeat_erasures, vault, kinds, batch)

@@ -1,8 +1,8 @@
-"""The tables that record restores."""
+"""The tables that record and detect restores."""
 
 from typing import Final
 
-from sqlalchemy import Column, String, Table
+from sqlalchemy import Boolean, Column, Index, LargeBinary, String, Table
 
 from tallystick.services.database.tables.ledger import Number
 from tallystick.services.database.tables.user_data import STORE_METADATA
@@ -21,3 +21,18 @@ IDENTITY: Final = Table(
     info={"owner": "compliance"},
 )
 """The PostgreSQL database and timeline that the fraud service last ran on; see `witness`."""
+FREEZE_MARKERS: Final = Table(
+    "freeze_markers",
+    STORE_METADATA,
+    Column("bank", Number, primary_key=True, autoincrement=False),
+    Column("number", Number, primary_key=True, autoincrement=False),
+    Column("account", LargeBinary, primary_key=True),
+    Column("hit", LargeBinary),
+    Column("is_freeze", Boolean),
+    info={"owner": "compliance"},
+)
+"""The markers that the ledger has for a bank's freezes and debtor stops, at most two per hit.
+
+`account` is the attester that sent one. `hit` is NULL if a restore had lost it.
+"""
+Index("freeze_markers_hit", FREEZE_MARKERS.c.hit)

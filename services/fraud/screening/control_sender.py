@@ -20,15 +20,20 @@ TIMEOUT_S: Final = 15.0
 """How long to wait for an outcome before the transaction is built and sent again."""
 
 
+def open_attester_wallet(config: FraudConfig) -> Wallet:
+    """Return a wallet without a key. The network file and the token are read on each call."""
+    network_path, token_path = locate_network_and_token(config)
+    return Wallet(network_path, None, config.account, read_token(token_path))
+
+
 async def send_controls(
     config: FraudConfig, signer: Signer, drafts: Sequence[Control]
 ) -> list[RejectReason | None]:
-    """Implement `enforcement.Submit`. The network file and the token are read on each call."""
+    """Implement `enforcement.Submit`."""
     if not drafts:
         return []
-    network_path, token_path = locate_network_and_token(config)
     try:
-        async with Wallet(network_path, None, config.account, read_token(token_path)) as wallet:
+        async with open_attester_wallet(config) as wallet:
             results = await asyncio.gather(
                 *(_send_control(wallet, signer, draft) for draft in drafts), return_exceptions=True
             )

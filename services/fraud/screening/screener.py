@@ -23,6 +23,7 @@ from tallystick.services.compliance.screening.hits import HitState, ScreenedPart
 from tallystick.services.compliance.screening.lists import (
     ListVersion,
     compute_lists_digest,
+    count_lost_freezes,
     list_versions,
 )
 from tallystick.services.compliance.screening.policy import Settings
@@ -77,6 +78,8 @@ class Screener:
         self.lists: dict[int, LoadedLists] = {}
         self.worker_count = 0
         """The number of processes that help to search each set of lists."""
+        self.freeze_problem = ""
+        """Why the check for lost freezes has not passed yet. No list loads until it has."""
         self.status = ScreeningStatus()
         self.activation = ListActivation(books)
         self._threshold = threshold
@@ -150,9 +153,10 @@ class Screener:
         errors = []
         for bank, versions in versions_by_bank.items():
             if stale_lists := [version.name for version in versions if version.needs_import]:
-                errors.append(
-                    f"bank {bank}: import {', '.join(stale_lists)} again after the restore"
-                )
+                remedy = f"import {', '.join(stale_lists)} again after the restore"
+                if await self.books.database.read(count_lost_freezes, bank):
+                    remedy = f'have officers decide "Freeze lost in a restore", and {remedy}'
+                errors.append(f"bank {bank}: {remedy}")
                 if bank in self.lists and not set(versions) <= set(self.attempted_versions):
                     # Hits may be lost, and a new object has everything screened again.
                     self.lists[bank] = copy(self.lists[bank])
@@ -167,6 +171,8 @@ class Screener:
         self.status.list_error = list_error
 
     async def _load_bank_lists(self, bank: int, versions: Sequence[ListVersion]) -> None:
+        if self.freeze_problem:
+            raise OperationalError(self.freeze_problem)
         database, digest = self.books.database, compute_lists_digest(versions)
         try:
             signed = await database.read(self.signatures.require_lists, bank, versions)

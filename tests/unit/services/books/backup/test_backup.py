@@ -192,6 +192,18 @@ async def test_manually_restored_keys_raise_alerts_until_discarded(site):
 
 
 @only_sqlite
+async def test_freeze_whose_key_is_lost_is_reported_once(site):
+    async with site.running() as books:
+        customer = screening_hits.ScreenedParty("Gesa Altmann", screening_hits.FROZEN_CUSTOMER)
+        await books.database.write_durably(screening_hits.add_hit, books.keys, 1, customer, (), 9)
+    shutil.copy(site.backup.keys_file, site.folder / "people-keys.sqlite")
+    async with site.running() as books:
+        for discards in (False, True):
+            await key_reconciliation.repair(books, KINDS, discard_unreadable=discards)
+            assert await books.database.read(screening_lists.count_lost_freezes, 1) == 1
+
+
+@only_sqlite
 async def test_new_store_with_old_keys_alerts_and_is_restorable(site):
     for path in site.folder.glob("books.sqlite*"):
         path.unlink()
