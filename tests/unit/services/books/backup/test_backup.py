@@ -17,6 +17,7 @@ from tallystick.services.books.backup import key_reconciliation
 from tallystick.services.books.backup.postgres_store import build_client_settings
 from tallystick.services.books.backup.stores import open_backup_store
 from tallystick.services.books.people.erasure import load_subject_data
+from tallystick.services.compliance.cases.customer_freezes import freeze_customer
 from tallystick.services.compliance.cases.filing import file_alerts
 from tallystick.services.compliance.screening import hits as screening_hits
 from tallystick.services.compliance.screening import lists as screening_lists
@@ -24,6 +25,7 @@ from tallystick.services.compliance.stops.orders import clear_hit, confirm_hit
 from tallystick.services.database.migration_runner import VERSION_TABLE, has_pending_migrations
 from tallystick.services.database.store import notes
 from tallystick.services.database.tables.gateway import GATEWAY
+from tallystick.services.database.tables.restores import FREEZE_MARKERS
 from tallystick.services.database.tables.upgrades import CONFIRMATIONS, REQUIRED_REVISIONS
 from tallystick.services.database.upgrade_confirmation import is_confirmation_due
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
@@ -78,7 +80,7 @@ async def test_purge_waits_for_a_backup_of_the_search_secrets(site, monkeypatch)
 
 async def test_backup_of_the_previous_release_is_migrated_but_not_confirmed(site):
     def imitate_running_release(store):
-        for table in (CONFIRMATIONS, REQUIRED_REVISIONS):
+        for table in (CONFIRMATIONS, FREEZE_MARKERS, REQUIRED_REVISIONS):
             table.drop(store)
         revert_stopped_columns(store)
         store.execute(text(f"DELETE FROM {VERSION_TABLE}"))
@@ -194,8 +196,9 @@ async def test_manually_restored_keys_raise_alerts_until_discarded(site):
 @only_sqlite
 async def test_freeze_whose_key_is_lost_is_reported_once(site):
     async with site.running() as books:
-        customer = screening_hits.ScreenedParty("Gesa Altmann", screening_hits.FROZEN_CUSTOMER)
-        await books.database.write_durably(screening_hits.add_hit, books.keys, 1, customer, (), 9)
+        person = books.keys.get_or_create_person("iban:DE02120300000000202051")
+        details = {"name": "Gesa Altmann", "author": "operator", "reason": "Order", "now_ms": 9}
+        await books.database.write_durably(freeze_customer, books.keys, 1, person, **details)
     shutil.copy(site.backup.keys_file, site.folder / "people-keys.sqlite")
     async with site.running() as books:
         for discards in (False, True):
