@@ -23,7 +23,7 @@ from tallystick.deploy.bank.ledger_plan import LedgerPlan, list_roles, plan_ledg
 from tallystick.deploy.bank.listed_banks import ListedCounterparties
 from tallystick.deploy.bank.monitoring_setup import share_rules
 from tallystick.deploy.bank.reserve_setup import check_reserve
-from tallystick.deploy.bank.restored_folder import check_lost_revocations, plan_removed_people
+from tallystick.deploy.bank.restored_folder import plan_removed_people
 from tallystick.deploy.bank.role_keys import TEMPORARY, RoleKeys
 from tallystick.deploy.bank.settings import SettingsFile
 from tallystick.deploy.bank.setup_approval import SetupApproval, Step
@@ -156,8 +156,6 @@ class SetupRun:
     async def plan(self, *, reappoint: bool = False) -> Plan:
         """Return the plan, or raise `ConfigError` with every problem. Change nothing."""
         context = self.context
-        for finding in check_lost_revocations(context.folder.path):
-            context.warn(f"{finding.message} {finding.remedy}")
         self._first_changes += [
             *await plan_removed_people(context, reappoint=reappoint),
             *self._keys.plan(self.own_file.keys_path),
