@@ -24,7 +24,7 @@ from tallystick.services.compliance.screening import lists as screening_lists
 from tallystick.services.compliance.stops.orders import clear_hit, confirm_hit
 from tallystick.services.database.migration_runner import VERSION_TABLE, has_pending_migrations
 from tallystick.services.database.store import notes
-from tallystick.services.database.tables.gateway import GATEWAY
+from tallystick.services.database.tables.gateway import GATEWAY, ORDER_BACKFILL, ORDER_TOKENS
 from tallystick.services.database.tables.restores import FREEZE_MARKERS
 from tallystick.services.database.tables.upgrades import CONFIRMATIONS, REQUIRED_REVISIONS
 from tallystick.services.database.upgrade_confirmation import is_confirmation_due
@@ -80,8 +80,15 @@ async def test_purge_waits_for_a_backup_of_the_search_secrets(site, monkeypatch)
 
 async def test_backup_of_the_previous_release_is_migrated_but_not_confirmed(site):
     def imitate_running_release(store):
-        for table in (CONFIRMATIONS, FREEZE_MARKERS, REQUIRED_REVISIONS):
+        for table in (
+            CONFIRMATIONS,
+            FREEZE_MARKERS,
+            ORDER_BACKFILL,
+            ORDER_TOKENS,
+            REQUIRED_REVISIONS,
+        ):
             table.drop(store)
+        store.execute(text("ALTER TABLE customer_payments DROP COLUMN spellings"))
         revert_stopped_columns(store)
         store.execute(text(f"DELETE FROM {VERSION_TABLE}"))
         heads = [{"head": head} for head in PREVIOUS_HEADS]
