@@ -177,6 +177,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         read_signer = ReadSigner(signer, ledger, lambda: driver.halted is not None)
         id_store = open_node_id_store(config, ledger, store, cleanup)
         peer_queries = PeerQueries(ledger, shared.connections, read_signer.sign_statement)
+        id_lookup = replica.intake.clients.id_history = IdLookup(ledger, id_store, peer_queries)
         dependencies = ApiDependencies(
             network=shared.network,
             node=driver,
@@ -184,7 +185,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             assessor=scoring_submitter,
             node_id=signer.node,
             read_signer=read_signer,
-            id_lookup=IdLookup(ledger, id_store, peer_queries),
+            id_lookup=id_lookup,
             return_lookup=ReturnLookup(ledger, replica.reader, id_store, peer_queries),
             confidential=config.confidential,
             leading=driver.leadership,

@@ -235,8 +235,9 @@ class Wallet(
         returns a `Rejected` outcome with the reason `ID_TAKEN`. Once the ledger has forgotten an
         id, reusing it for a different payment raises `NotSent` with the reason `ID_TAKEN`. To
         detect a duplicate of a payment that the ledger has forgotten, the wallet looks up the id on
-        the validators, which keep ids for ten years. If too few have complete ids and there is no
-        books service, duplicates are detected only while the ledger remembers the id.
+        the validators, which keep ids for ten years. If the wallet cannot look the id up, the node
+        that receives the payment refuses it, and the call raises `OutcomeUnknown` with the code
+        ID_ALREADY_USED.
 
         The wallet merges concurrent calls into bulk requests. Each merged call still has its own
         outcome, errors and timeout.
@@ -543,6 +544,7 @@ class Wallet(
             timeout_s,
             progress,
             self.now_ms,
+            self.used_ids.refutes_old_use,
             ended,
             height,
             wait,

@@ -12,6 +12,7 @@ from typing import ParamSpec, Self, TypeVar
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import BodyId, TxDigest
 from tallystick.network.wire.reason_codes import BY_CODE, RejectReason
 from tallystick.network.wire.refusal_details import needs_second_signature
 from tallystick.wallet.transaction_ref import Reference
@@ -362,8 +363,10 @@ def from_problem(code: str, detail: str, transactions_max: int | None = None) ->
         return Denied(f"{code}: {detail or reason.sentence}", reason, hint=HINTS[reason])
     if reason is RejectReason.NOT_FOUND:
         return NotFound(detail or reason.sentence)
-    if reason is RejectReason.BELOW_SNAPSHOT:
-        return Archived(detail or reason.sentence)
+    if reason in (RejectReason.BELOW_SNAPSHOT, RejectReason.ID_ALREADY_USED):
+        error = Archived(detail or reason.sentence)
+        error.code = code
+        return error
     if needs_second_signature(reason, detail):
         hint = (
             "Repeat the command with --approvals FILE and the same id, and have the account's key "
@@ -373,6 +376,26 @@ def from_problem(code: str, detail: str, transactions_max: int | None = None) ->
     error = NotAccepted(reason, detail)
     error.transactions_max = transactions_max
     return error
+
+
+def build_used_id_error(reference: Reference) -> OutcomeUnknown:
+    """Return the error for a transaction that a node refuses because its id was used long ago.
+
+    Its reference has only the id, so that `fetch_outcome` finds the earlier transaction.
+    """
+    error = OutcomeUnknown(
+        "A node reports that this id was already used, so this payment may have been made.",
+        Reference(reference.account, reference.id, TxDigest(b""), BodyId(b"")),
+        hint="Do not pay again with a new id. Compare this payment with the one that `tallystick "
+        "receipt show ACCOUNT ID` shows, or ask your bank.",
+    )
+    error.code = RejectReason.ID_ALREADY_USED.code
+    return error
+
+
+def is_used_id_error(error: Exception) -> bool:
+    """Return whether an error reports the reason code ID_ALREADY_USED."""
+    return isinstance(error, WalletError) and error.code == RejectReason.ID_ALREADY_USED.code
 
 
 def from_refused(refused: Refused) -> NotAccepted:

@@ -10,7 +10,7 @@ from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.bank_payee import resolve_creditor
 from tallystick.cli.wallet_support.options import AccountArgument, Amount, Asset, Holder, Json
 from tallystick.cli.wallet_support.output import show_json, show_pairs, show_table
-from tallystick.cli.wallet_support.submission import Sending
+from tallystick.cli.wallet_support.submission import RepeatableSending, Sending
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet
@@ -174,7 +174,7 @@ def issue(
     amount: Amount,
     asset: Asset,
     *,
-    sender: Sending,
+    sender: RepeatableSending,
 ) -> None:
     """Issue new units of an asset. Only the asset's issuer can issue new units."""
 

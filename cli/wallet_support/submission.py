@@ -9,11 +9,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Concatenate, ParamSpec
 
+import typer
+
 from tallystick.cli.wallet_support.approval_option import ApprovalRequired, write_approval_request
 from tallystick.cli.wallet_support.approval_output import report_pending_approval
 from tallystick.cli.wallet_support.option_groups import Group
 from tallystick.cli.wallet_support.options import TIMEOUT_S, Json, Payer, Timeout, TransactionId
 from tallystick.cli.wallet_support.outcome_output import exit_code_for_outcome, show_outcome
+from tallystick.cli.wallet_support.output import is_interactive
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.common.atomic_files import check_writable
@@ -147,3 +150,30 @@ def _build_sender(
 
 Sending = Annotated[Sender, Group(_build_sender)]
 """Option group for commands that sign and send one transaction."""
+
+
+def _build_repeatable_sender(
+    *,
+    id_: Annotated[
+        str,
+        typer.Option(
+            "--id",
+            help="Idempotency key: hex, UETR or reference. Required in a script. Random if omitted "
+            "in a terminal.",
+        ),
+    ] = "",
+    wallet_options: Payer,
+    timeout: Timeout = TIMEOUT_S,
+    json: Json = False,
+) -> Sender:
+    if not (id_ or is_interactive() or wallet_options.approvals):
+        raise typer.BadParameter(
+            "a script must pass an id, such as funding-2026-12, so that its retry is not executed "
+            "twice",
+            param_hint="--id",
+        )
+    return Sender(wallet_options, id_or_random(id_), timeout, json)
+
+
+RepeatableSending = Annotated[Sender, Group(_build_repeatable_sender)]
+"""Like `Sending`, but a command that sends without a terminal needs `--id`."""

@@ -38,6 +38,7 @@ const REASON_ROWS = [
   [41n, "TOO_FEW_READY", false, "Too few validators are ready for the upgrade, or a readiness statement is invalid or has expired."],
   [42n, "RAISE_NOT_ALONE", false, "A protocol upgrade must be the only transaction in its block."],
   [43n, "WRONG_SHARD", false, "Another instance of the books service has this data."],
+  [44n, "ID_ALREADY_USED", false, "The account has already used this id, so this payment may have been made. Do not pay again with a new id."],
   [100n, "UNKNOWN_ACCOUNT", true, "The sending account does not exist."],
   [101n, "WRONG_KEYS", true, "The signatures are not by the account's keys, or not exactly its threshold."],
   [102n, "ID_TAKEN", true, "The account has already used this id for a different transaction."],

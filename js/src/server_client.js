@@ -61,12 +61,17 @@ export class ServerClient {
         const result = response.get("results")?.[0];
         if (result?.get("receipt")) return await this.#verifyOutcome(result.get("receipt"), transaction, { digest, raw });
         const code = String(result?.get("reason") ?? response.get("code") ?? status);
+        if (code === "ID_ALREADY_USED") {
+          mayBeAccepted = true;
+          return await this.#checkReportedId(transaction.id);
+        }
         const detail = String(result?.get("detail") ?? response.get("detail") ?? "");
         if (result?.get("state") === "refused" || NOT_ACCEPTED_STATUSES.includes(status) || code === "NOT_READY")
           refusals.push(new Refused(code, detail));
         else mayBeAccepted = true;
         lastErrorMessage = detail || lastErrorMessage;
       } catch (error) {
+        if (error instanceof OutcomeUnknown) throw error;
         if (error.sent !== false) mayBeAccepted = true;
         lastErrorMessage = error.message;
       }
@@ -83,6 +88,16 @@ export class ServerClient {
     if (mayBeAccepted || refusals.length < this.needed)
       throw new OutcomeUnknown(`the outcome is not known yet (${lastErrorMessage}); repeat the same call`);
     throw refusals[0];
+  }
+
+  /**
+   * Looks up an id that a node has refused as already used. Returns its outcome, or null if that
+   * report is refuted. Otherwise throws, because the next node may lack the id and pay again.
+   */
+  #checkReportedId(id) {
+    return this.lookUp(id, { forEver: true }).catch(() => {
+      throw new OutcomeUnknown("a node reports that this id was already used, so this payment may have been made; do not pay with a new id");
+    });
   }
 
   /** Verifies a receipt, after fetching the validator set changes that it needs and does not carry. */

@@ -110,6 +110,11 @@ class RejectReason(ReasonFields):
     )
     RAISE_NOT_ALONE = refusal(42, "A protocol upgrade must be the only transaction in its block.")
     WRONG_SHARD = refusal(43, "Another instance of the books service has this data.")
+    ID_ALREADY_USED = refusal(
+        44,
+        "The account has already used this id, so this payment may have been made. Do not pay "
+        "again with a new id.",
+    )
 
     UNKNOWN_ACCOUNT = outcome(100, "The sending account does not exist.")
     WRONG_KEYS = outcome(

@@ -374,6 +374,10 @@ class ValidatorOperations(Protocol):
 class IdHistory(Protocol):
     """Looks up used ids, including those of pruned blocks."""
 
+    def find_reservation_ends(self, keys: set[bytes]) -> dict[bytes, int]:
+        """See `node.core.ports.IdHistory`."""
+        ...
+
     async def build_statement(self, query: IdQuery) -> IdStatement: ...
 
     async def collect_statements(

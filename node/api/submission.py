@@ -112,6 +112,7 @@ _encode = msgspec.msgpack.Encoder().encode
         RejectReason.BAD_REQUEST,
         RejectReason.FOREIGN_ACCOUNT,
         RejectReason.BELOW_SNAPSHOT,
+        RejectReason.ID_ALREADY_USED,
         RejectReason.OVERLOADED,
         RejectReason.NOT_READY,
     ),

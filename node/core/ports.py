@@ -70,6 +70,18 @@ class HistoryIndex(Protocol):
         ...
 
 
+class IdHistory(Protocol):
+    """The ids that this node remembers. Validators remember different ids, so only the admission of
+    a client's transaction may depend on it.
+    """
+
+    def find_reservation_ends(self, keys: AbstractSet[bytes]) -> Mapping[bytes, int]:
+        """Return, for each used key (account and id), the last block time at which the ledger
+        rejects its reuse. The time is 0 if the ledger has forgotten the key.
+        """
+        ...
+
+
 class VoteSigner(Protocol):
     """Signs with the node's Ed25519 vote key. Callers consult the double-sign guard first."""
 

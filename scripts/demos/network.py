@@ -145,7 +145,9 @@ class Demo:
         console.print_heading("Try next")
         console.print_command(f"cd {self.folder}")
         console.print_command(f"{command} status --token-file tokens/regulator.jwt")
-        console.print_command(f"{command} issue {roots['bank-a']} 100.00 USD --as central-bank")
+        console.print_command(
+            f"{command} issue {roots['bank-a']} 100.00 USD --id funds --as central-bank"
+        )
         console.print_command(f"{command} pay {roots['bank-b']} 12.50 USD --as bank-a")
         console.print_command(f"{command} account history --as bank-b")
         if BOOKS in network.running:

@@ -229,7 +229,7 @@ class SettlementDemo(Demo):
             "identifies the payee.",
         )
         run, payer = self.terminal.run, self.network.root_accounts["bank-a"]
-        run(f"issue {payer} 12.50 USD --as {CENTRAL_BANK}", first=1)
+        run(f"issue {payer} 12.50 USD --id shopping --as {CENTRAL_BANK}", first=1)
         request = run("request 12.50 USD --for order-1001 --days 1 --as bank-b --qr").split("\n")[0]
         pay = f"pay {shlex.quote(request)} --as bank-a"
         self.check("order-1001" in run(pay), "the payer needed only the text of the request")

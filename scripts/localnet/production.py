@@ -38,6 +38,7 @@ from tallystick.deploy.founding.directory import format_entries
 from tallystick.deploy.sandbox.directory import build_entry
 from tallystick.deploy.sandbox.founding import ASSETS
 from tallystick.services.iso.directory.signed_file import FILE_NAME, read_directory
+from tallystick.wallet.argument_checks import new_id
 
 CENTRAL_BANK, BANK_A, BANK_B, BANK_C = "central-bank", "bank-a", "bank-b", "bank-c"
 OPERATORS: Final = (CENTRAL_BANK, "east", "south", "west")
@@ -186,7 +187,8 @@ class ProductionNetwork:
     def fund(self, bank: ProductionBank, amount: str, asset: str = "EUR") -> None:
         """Issue money to the settlement account that the bank's public file names."""
         public_file = f"../exchange/{bank.name}.bank.json"
-        self.central_bank.run("issue", public_file, amount, asset, "--as", CENTRAL_BANK)
+        options = "--id", new_id(), "--as", CENTRAL_BANK
+        self.central_bank.run("issue", public_file, amount, asset, *options)
 
     def wait_until_pruned(self, height: int = 1) -> None:
         """Wait until no validator has block `height` any more."""

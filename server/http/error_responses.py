@@ -36,6 +36,7 @@ _STATUS = {
     RejectReason.NOT_CONFIRMED: 503,
     RejectReason.NOT_LEADER: 409,
     RejectReason.BELOW_SNAPSHOT: 410,
+    RejectReason.ID_ALREADY_USED: 410,
     RejectReason.WRONG_SHARD: 421,
 }
 

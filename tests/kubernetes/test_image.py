@@ -189,7 +189,7 @@ def test_image_settles_payments_with_mounted_secrets(pod: Pod, mode: int, group:
     with ExitStack() as servers:
         servers.enter_context(pod.serve("node", "--config", NODE_CONFIG))
         start_services(pod, servers)
-        pod.run("issue", accounts["bank-a"], "100.00", "USD", *central_bank)
+        pod.run("issue", accounts["bank-a"], "100.00", "USD", "--id=funds", *central_bank)
         project_secrets(files, pod.secrets, "2", mode, group)
         assert "settled" in pod.run(*payment)
         wait_until(

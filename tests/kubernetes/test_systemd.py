@@ -46,7 +46,7 @@ on_both tallystick network launch exchange --timeout 300 --folder
 for bank in bank-a bank-b; do cp example.csv $bank; cp $bank.toml $bank/bank.toml; done
 # bank-a's services must open full-cost keystores within their memory limits.
 with_fast_keystores bank setup --yes bank-b & tallystick bank setup --yes bank-a; wait $!
-tallystick issue exchange/bank-a.bank.json 500000.00 USD --network bank-a --as issuer
+tallystick issue exchange/bank-a.bank.json 500000.00 USD --id funds --network bank-a --as issuer
 for pid in $(grep -h . bank-?/node/node.pid); do kill $pid; tail --pid $pid -s 0.1 -f /dev/null; done
 sed -i '1i verifiers = "processes"\\nverifier_count = 2' bank-b/node/node.toml
 """

@@ -223,8 +223,8 @@ class SubmissionMixin(SigningLimitsMixin):
         was used before.
 
         Use this method only if the id is unused, or was used so recently that the ledger still
-        rejects duplicates (two days by default). Reusing an id that the ledger has forgotten could
-        make the same payment twice.
+        rejects duplicates (two days by default). A node that remembers an older id refuses it,
+        which raises `OutcomeUnknown`. A node that does not could make the same payment twice.
 
         Args:
             transaction: The unsigned transaction.
@@ -305,6 +305,7 @@ class SubmissionMixin(SigningLimitsMixin):
             self.checker,
             signed,
             wait,
+            self.used_ids.refutes_old_use,
             timeout_s,
             self.now_ms,
             height_before=height_before or 0,

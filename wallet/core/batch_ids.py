@@ -1,7 +1,8 @@
 """Scopes the ids of a payment file to a named batch.
 
 Line `0002` of the batch `payroll-2026-12` gets the reference `payroll-2026-12/0002`. Next month's
-file can therefore reuse the id under another name, while this batch is never paid again.
+file can therefore reuse the id under another name, while this batch is never paid again. The empty
+name means ids without a prefix, under which release 0.6.0 and earlier paid a file that had no name.
 """
 
 from dataclasses import replace
@@ -21,6 +22,8 @@ NAME_LENGTH_MAX = 64
 
 def build_batch_prefix(name: str) -> str:
     """Return the start of a batch's references. Raises `Refused` if the name is invalid."""
+    if not name:
+        return ""
     text = plain(name).lower()
     if not 0 < len(text) <= NAME_LENGTH_MAX or "/" in text or not is_printable(text):
         raise bad_field_error(
@@ -28,6 +31,11 @@ def build_batch_prefix(name: str) -> str:
             "such as payroll-2026-12"
         )
     return f"{text}/"
+
+
+def needs_batch_name(payments: PaymentFile) -> bool:
+    """Return whether a file has an id that another file could reuse, which is any but a UETR."""
+    return any(parse_uetr_id(line.id) is None for line in payments.lines)
 
 
 def scope_file(payments: PaymentFile, prefix: str) -> PaymentFile:

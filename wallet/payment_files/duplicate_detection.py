@@ -15,7 +15,6 @@ from typing import Final
 
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.text_checks import plain
 from tallystick.network.wire.transactions import Payment, Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.payment_file import Line
@@ -42,9 +41,6 @@ JOURNALS_MAX: Final = 200
 """Maximum number of journals searched from each source: the payment file's directory, and the list
 in the network directory. The most recent are used.
 """
-
-LINES_NAMED_MAX: Final = 10
-"""Maximum number of line numbers listed in a warning."""
 
 JOURNAL_LIST: Final = "payment-journals.txt"
 """File in the network directory that lists every journal started for that network, one path per
@@ -73,9 +69,7 @@ class JournalMatches:
     """Matches between the lines of a payment file and the payments in other journals."""
 
     signed_elsewhere: dict[Key, Signed] = field(default_factory=dict)
-    """Payments already sent from another file under the same id. The ledger still reserves the id,
-    so these are the same payments.
-    """
+    """Payments already sent from another file under the same id."""
     settled: dict[bytes, int] = field(default_factory=dict)
     """Settlement heights of the `signed_elsewhere` payments by digest, where the other journal
     records them.
@@ -83,31 +77,7 @@ class JournalMatches:
     suspected_duplicates: dict[int, str] = field(default_factory=dict)
     """Error messages by line number, for suspected duplicates whose id has changed."""
     id_conflicts: dict[Key, UsedIdPayment] = field(default_factory=dict)
-    """Different payments that another file sent under the same id. The ledger still reserves the id
-    and would reject the new payment.
-    """
-    repeated: dict[int, Path] = field(default_factory=dict)
-    """Journals by line number, for identical payments that another file sent so long ago that the
-    ledger may no longer reserve the id.
-
-    Such a line may be a duplicate or a recurring payment, such as next month's.
-    """
-
-    @property
-    def warning(self) -> str:
-        """A warning that lists the lines already sent from another payment file under the same ids,
-        or an empty string if there are none.
-        """
-        if not self.repeated:
-            return ""
-        journals = ", ".join(dict.fromkeys(str(path) for path in self.repeated.values()))
-        lines = ", ".join(map(str, list(self.repeated)[:LINES_NAMED_MAX]))
-        ellipsis = ", …" if len(self.repeated) > LINES_NAMED_MAX else ""
-        return (
-            f"{len(self.repeated)} of these payments were sent before under the same ids, from "
-            f"another file (see {journals}): line {lines}{ellipsis}. They will be paid again. "
-            "To prevent this for future files, pass --batch NAME from their first run"
-        )
+    """Different payments that another file sent under the same id."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,13 +108,8 @@ class _EarlierPaymentIndex:
     It holds only payments whose ids do not appear in the current payment file.
     """
 
-    def __init__(self, batch_prefix: str, own_journal: Path, recent_ms: int) -> None:
-        """Payments with a deadline from `recent_ms` count as recent."""
+    def __init__(self, batch_prefix: str) -> None:
         self._prefix = batch_prefix
-        self._own_journal = own_journal
-        self._recent_ms = recent_ms
-        self._by_other_scope: dict[tuple[Intent, str], _EarlierPayment] = {}
-        """Payments by the id that they would have if `--batch` were added or left out."""
         self._by_mark: dict[tuple[Intent, str], list[_EarlierPayment]] = defaultdict(list)
         self._nameless: dict[Key, _EarlierPayment] = {}
         self._matched: set[Key] = set()
@@ -155,15 +120,6 @@ class _EarlierPaymentIndex:
         elif payment.name.startswith(self._prefix):
             for mark in build_lookup_keys(payment.name.removeprefix(self._prefix)):
                 self._by_mark[payment.intent, mark].append(payment)
-        if self._prefix and payment.payment.valid_until_ms >= self._recent_ms:
-            self._by_other_scope[payment.intent, self._prefix + plain(payment.name)] = payment
-        elif not self._prefix and payment.journal == self._own_journal:
-            self._by_other_scope[payment.intent, payment.name.partition("/")[2]] = payment
-
-    def find_in_other_scope(self, line: Line) -> _EarlierPayment | None:
-        """Find this line's payment from a run that differed in whether it named a batch."""
-        keys = ((intent, plain(line.id_text)) for intent in _candidate_payment_details(line))
-        return next(filter(None, map(self._by_other_scope.get, keys)), None)
 
     def find(self, line: Line) -> tuple[_EarlierPayment, str] | None:
         """Find an earlier payment with the same details as this line and a similar id. Return the
@@ -195,14 +151,11 @@ def find_journal_matches(
     own_journal: Journal,
     folder: Path,
     digester: Digester,
-    reserved_ms: int,
-    now_ms: int,
 ) -> JournalMatches:
     """Check whether lines that look new were already sent from another payment file, by searching
     the journals (local logs of sent payments) of other files.
 
-    `folder` is the network directory. `reserved_ms` is how long the ledger reserves an id after the
-    transaction's deadline.
+    `folder` is the network directory.
     """
     matches = JournalMatches()
     new_lines = [line for line in lines if line_key(line) not in own_journal.signed]
@@ -211,16 +164,13 @@ def find_journal_matches(
     file_keys = {line_key(line) for line in lines}
     by_id_and_intent: dict[tuple[Key, Intent], _EarlierPayment] = {}
     by_id: dict[Key, list[_EarlierPayment]] = defaultdict(list)
-    other_id_index = _EarlierPaymentIndex(
-        lines[0].batch_prefix, own_journal.path, now_ms - reserved_ms
-    )
+    other_id_index = _EarlierPaymentIndex(lines[0].batch_prefix)
     for entry in _iter_earlier_payments(own_journal.path, folder, digester.domain.chain):
         if entry.key not in file_keys:
             other_id_index.add(entry)
         elif entry.journal != own_journal.path:
             by_id_and_intent[entry.key, entry.intent] = entry
-            if now_ms <= entry.payment.valid_until_ms + reserved_ms:
-                by_id[entry.key].append(entry)
+            by_id[entry.key].append(entry)
     for line in new_lines:
         candidates = (
             by_id_and_intent.get((line_key(line), intent))
@@ -228,15 +178,9 @@ def find_journal_matches(
         )
         if match := next(filter(None, candidates), None):
             digest = digester.digest(match.payment)
-            # The digest is in the file's own journal if an earlier run of this file saw the payment
-            # settle while another run was sending it.
-            is_id_reserved = now_ms <= match.payment.valid_until_ms + reserved_ms
-            if digest in own_journal.settled or is_id_reserved or line.batch_prefix:
-                matches.signed_elsewhere[line_key(line)] = decode_signed(match.raw, digester)
-                if height := own_journal.settled.get(digest) or match.settled.get(digest):
-                    matches.settled[digest] = height
-            else:
-                matches.repeated[line.number] = match.journal
+            matches.signed_elsewhere[line_key(line)] = decode_signed(match.raw, digester)
+            if height := own_journal.settled.get(digest) or match.settled.get(digest):
+                matches.settled[digest] = height
             continue
         if same_key_payments := by_id.get(line_key(line)):
             matches.id_conflicts[line_key(line)] = _select_conflict(same_key_payments, digester)
@@ -246,12 +190,6 @@ def find_journal_matches(
             matches.suspected_duplicates[line.number] = (
                 f"the id is {line.id_text!r}, and was {former_id!r} when this payment was sent "
                 f"before (see {match.journal}): {_CHANGED_ID_HINT}"
-            )
-        elif match := other_id_index.find_in_other_scope(line):
-            matches.suspected_duplicates[line.number] = (
-                f"this payment was sent before as {match.name!r} (see {match.journal}): "
-                f"{'leave out' if line.batch_prefix else 'pass the same'} --batch to resume that "
-                "run, or pass --new-payments if this is a new payment"
             )
     return matches
 

@@ -46,12 +46,6 @@ class EarlierUse:
     def date(self) -> str:
         return datetime.fromtimestamp(self.use.time_ms / 1_000, UTC).date().isoformat()
 
-    def is_reserved(self, wallet: Wallet) -> bool:
-        """Return whether the ledger still rejects another use of the id."""
-        if self.transaction is None:
-            return False
-        return wallet.now_ms() <= self.transaction.valid_until_ms + wallet.terms.max_validity_ms
-
     def matches_line(self, wallet: Wallet, line: Line) -> bool:
         """Return whether the transaction may have the details of `line`, ignoring the id."""
         transfer = build_transfer(wallet, replace(line, id=self.id))

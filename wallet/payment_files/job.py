@@ -38,8 +38,8 @@ class FileJob:
     """
     again: bool = False
     """Whether a file that was declined is listed for approval again."""
-    batch_prefix: str = ""
-    """The start of the references of a named batch, or empty."""
+    batch_prefix: str | None = None
+    """The start of the batch's references, or None if `--batch` was not given."""
 
     @property
     def journal(self) -> Path:

@@ -14,7 +14,6 @@ from tallystick.network.card_numbers import card_number_error_message, find_text
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.batch_ids import scope_file
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.core.payment_file import Line, PayeeResolver, PaymentFile, parse_payment_file
 from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, line_for_attempt
@@ -22,6 +21,7 @@ from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import Terms, has_same_intent, parse_account
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.history.payees import Meant
+from tallystick.wallet.payment_files.batch_name import apply_batch_name
 from tallystick.wallet.payment_files.duplicate_detection import (
     UsedIdPayment,
     find_journal_matches,
@@ -66,8 +66,6 @@ class PaymentFileLoader:
     """Original signed transactions for the lines found in another file's journal."""
     settled: dict[bytes, int] = field(default_factory=dict)
     """Settlement heights by digest, as recorded in the journals."""
-    repeats: frozenset[int] = frozenset()
-    """Numbers of the lines that another file sent long ago with the same id and details."""
     outcomes: dict[Key, PaymentResult] = field(default_factory=dict)
     """Outcomes reported by the network for lines that are in no local journal."""
     skipped_lines: dict[int, str] = field(default_factory=dict)
@@ -90,18 +88,12 @@ class PaymentFileLoader:
         recorded by earlier runs. Warnings are returned in the file's `remarks`.
         """
         self.settled = dict(self.journal.settled)
-        payments = scope_file(self._parse_file(content, account), self.job.batch_prefix)
+        payments = apply_batch_name(self._parse_file(content, account), self.job, self.journal)
         if not self.job.pay_rejected:
             corrected_lines = tuple(map(self._apply_earlier_correction, payments.lines))
             payments = replace(payments, lines=corrected_lines)
-        warnings = list(payments.remarks)
         matches = find_journal_matches(
-            payments.lines,
-            self.journal,
-            self.wallets.folder,
-            self.wallet.digester,
-            self.wallet.terms.max_validity_ms,
-            self.wallet.now_ms(),
+            payments.lines, self.journal, self.wallets.folder, self.wallet.digester
         )
         errors = {
             line.number: message
@@ -113,12 +105,9 @@ class PaymentFileLoader:
             errors = {}
         elif not self.job.new_payments:
             self.signed_elsewhere = matches.signed_elsewhere
-            self.repeats = frozenset(matches.repeated)
             self.settled |= matches.settled
             errors |= matches.suspected_duplicates
-            if matches.warning:
-                warnings.append(matches.warning)
-        return add_line_errors(replace(payments, remarks=tuple(warnings)), errors)
+        return add_line_errors(payments, errors)
 
     def _apply_earlier_correction(self, line: Line) -> Line:
         """Switch a payment file line to the id under which it was last sent, if an earlier run
@@ -179,36 +168,28 @@ class PaymentFileLoader:
         return self.wallets.run(lambda wallet: wallet.books.payees.find(payee_names), key=False)
 
     def check_against_network(self, payments: PaymentFile) -> PaymentFile:
-        """Ask the network whether payments that this computer has no record of were already sent
-        from elsewhere. Return the payment file with conflicting lines marked as errors.
+        """Ask the network which lines were already sent, and return the payment file with
+        conflicting lines marked as errors.
 
-        Raises `Unreachable` if no node responds.
+        Journaled lines are included, because one that expired here may have been paid from
+        elsewhere. Raises `Unreachable` if no node responds.
         """
-        unsent_lines = [
-            line
-            for line in payments.lines
-            if self.find_earlier_transaction(line) is None and line.number not in self.repeats
-        ]
-        queried_lines: Sequence[Line] = () if self.job.new_payments else unsent_lines
-        if self.job.batch_prefix:  # a line that expired here may have been paid from elsewhere
-            queried_lines = payments.lines
-        if not queried_lines:
-            return add_line_errors(payments, _find_card_number_errors(unsent_lines))
+        if not payments.lines:
+            return payments
 
         async def run_lookup(wallet: Wallet) -> NetworkLookup:
             wallet.terms = self.wallet.terms
             await wallet.reader.greet()
-            return await look_up_lines(
-                wallet,
-                queried_lines,
-                {line_key(line) for line in payments.lines},
-                self.job.new_payments,
-            )
+            return await look_up_lines(wallet, payments.lines, self.journal, self.job.new_payments)
 
         self.queried_ms = self.wallet.now_ms()
         lookup = self.wallets.run(run_lookup, key=False)
         self.outcomes |= lookup.outcomes
-        new_lines = [line for line in unsent_lines if line_key(line) not in lookup.outcomes]
+        new_lines = [
+            line
+            for line in payments.lines
+            if self.find_earlier_transaction(line) is None and line_key(line) not in lookup.outcomes
+        ]
         return add_line_errors(payments, _find_card_number_errors(new_lines) | lookup.errors)
 
     def prepare_retry(self, payments: PaymentFile) -> PaymentFile:

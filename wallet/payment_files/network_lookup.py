@@ -1,5 +1,4 @@
-"""Asks the network whether the payments in a payment file were already sent, in cases where this
-computer has no record of them.
+"""Asks the network whether the payments in a payment file were already sent.
 
 A colleague may have started paying the file on another computer, and a spreadsheet may have
 reformatted its ids since. This module determines which lines are already paid and which need manual
@@ -21,9 +20,10 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.reformatted_ids import iter_former_references
 from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, line_as_sent, line_for_attempt
+from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import parse_id
 from tallystick.wallet.payment_files.earlier_uses import EarlierUse
-from tallystick.wallet.payment_files.journal import Key
+from tallystick.wallet.payment_files.journal import Journal, Key
 from tallystick.wallet.payment_files.lines import PaymentResult, line_key
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedBefore
 from tallystick.wallet.submission.used_ids_bulk import fetch_settled_payments
@@ -51,16 +51,19 @@ class NetworkLookup:
 
 
 async def look_up_lines(
-    wallet: Wallet, lines: Sequence[Line], file_keys: Collection[Key], new_payments: bool
+    wallet: Wallet, lines: Sequence[Line], journal: Journal, new_payments: bool
 ) -> NetworkLookup:
     """Ask the network whether these payment file lines were already sent, under their own ids or
     under ids that a spreadsheet has since reformatted.
 
-    `file_keys` holds the (account, id) pairs of all lines in the file. With `new_payments`,
-    reformatted ids are not searched for.
+    With `new_payments`, reformatted ids are not searched for.
     """
     lookup = NetworkLookup()
-    outcomes = await fetch_outcomes(wallet, lines)
+    outcomes = {
+        key: earlier
+        for key, earlier in (await fetch_outcomes(wallet, lines)).items()
+        if not _belongs_to_earlier_file(wallet, earlier, journal.signed.get(key))
+    }
     new_lines = [line for line in lines if line_key(line) not in outcomes]
     retries = await find_paid_retries(wallet, lines, outcomes)
     for line in lines:
@@ -68,8 +71,18 @@ async def look_up_lines(
             outcome = _choose_outcome(wallet, line, first_outcome, retries.get(line_key(line)))
             _record_earlier_id_use(wallet, line, outcome, lookup)
     if not new_payments:
-        await _flag_reformatted_ids(wallet, new_lines, file_keys, lookup)
+        await _flag_reformatted_ids(wallet, new_lines, set(map(line_key, lines)), lookup)
     return lookup
+
+
+def _belongs_to_earlier_file(wallet: Wallet, earlier: EarlierUse, signed: Signed | None) -> bool:
+    """Return whether a journaled line was signed to reuse an id that the ledger had freed.
+
+    The journals of release 0.6.0 and earlier have such lines for recurring files without a batch
+    name. Last month's payment must not be reported as this line's.
+    """
+    reserved_until_ms = earlier.use.time_ms + 2 * wallet.terms.max_validity_ms
+    return signed is not None and signed.valid_until_ms > reserved_until_ms
 
 
 async def fetch_outcomes(wallet: Wallet, lines: Iterable[Line]) -> dict[Key, EarlierUse]:
@@ -100,8 +113,6 @@ async def _fetch_earlier_use(wallet: Wallet, line: Line) -> EarlierUse | None:
     try:
         outcome = await wallet.used_ids.outcome_ever(line.account, line.id)
     except UsedBefore as error:
-        if not (line.batch_prefix or error.has_books):
-            return None  # without books, recurring files rely on pruning to free their ids
         if error.use is None:
             raise
         return EarlierUse(line.id, error.use, error)
@@ -193,22 +204,11 @@ def _choose_outcome(
 def _record_earlier_id_use(
     wallet: Wallet, line: Line, outcome: EarlierUse, lookup: NetworkLookup
 ) -> None:
-    sent_line = line_as_sent(line, outcome.id)
-    # Outside a named batch, a recurring file may reuse an id that is no longer reserved.
-    is_binding = bool(line.batch_prefix) or outcome.is_reserved(wallet)
-    if not outcome.matches_line(wallet, line):
-        if is_binding:
-            lookup.errors[line.number] = outcome.describe_conflict(wallet, sent_line)
-    elif outcome.use.is_settled and not is_binding:
-        is_uncertain = outcome.transaction is None and outcome.use.lacks_terms
-        verb = "used, for an unknown payee and amount," if is_uncertain else "paid"
-        lookup.errors[line.number] = (
-            f"{sent_line.id_text} was already {verb} from another computer on "
-            f"{outcome.date}, in block {outcome.use.height}: remove the line, or pass "
-            "--new-payments to pay it again"
-        )
-    else:
+    if outcome.matches_line(wallet, line):
         lookup.outcomes[line_key(line)] = outcome.result
+    else:
+        sent_line = line_as_sent(line, outcome.id)
+        lookup.errors[line.number] = outcome.describe_conflict(wallet, sent_line)
 
 
 async def _flag_reformatted_ids(

@@ -21,6 +21,7 @@ from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import Denied, NotAccepted, OutcomeUnknown, Untrusted, WalletError
 from tallystick.wallet.submission.merged_requests import ATTEMPT_MS_MAX
 from tallystick.wallet.submission.retry import (
+    RefutesOldUse,
     RetryingSubmission,
     SubmissionTracker,
     mark_if_earlier_submission,
@@ -73,6 +74,7 @@ class BulkSubmission:
         timeout_s: float | None,
         progress: Callable[[int], None] | None,
         now_ms: Callable[[], int],
+        refutes_old_use: RefutesOldUse,
         on_ended: Callable[[int, FinalOutcome | WalletError], None] | None = None,
         height_before: int = 0,
         wait: BulkWait = "final",
@@ -88,6 +90,7 @@ class BulkSubmission:
         self._timeout_s = timeout_s
         self._progress = progress
         self._now_ms = now_ms
+        self._refutes_old_use = refutes_old_use
         self._on_ended = on_ended
         self._height_before = height_before
         self._wait = wait
@@ -146,9 +149,7 @@ class BulkSubmission:
             finally:
                 self._in_flight -= 1
             count_before = len(chunk.positions)
-            chunk.positions = [
-                position for position in chunk.positions if self._results[position] is None
-            ]
+            chunk.positions = self._select_for_next_round(chunk.positions)
             chunk.round += 1
             if not at_capacity and len(chunk.positions) == count_before:
                 chunk.rounds_without_outcome += 1
@@ -165,6 +166,16 @@ class BulkSubmission:
             else:
                 self._queue.append(chunk)
                 await asyncio.sleep(self._backoff_s(chunk.round))
+
+    def _select_for_next_round(self, positions: Sequence[int]) -> list[int]:
+        """Return the unfinished positions, and set aside those whose id is reported as used."""
+        selected = []
+        for position in positions:
+            if self._trackers[position].is_id_reported_used:
+                self._leftover_positions.append(position)
+            elif self._results[position] is None:
+                selected.append(position)
+        return selected
 
     def _trim_chunk(self, chunk: _Chunk, endpoint: Endpoint) -> None:
         """Trim the chunk to the node's per-request limit and requeue the remainder."""
@@ -291,8 +302,9 @@ class BulkSubmission:
         tracker = self._trackers[position]
         if result.state == _REFUSED:
             reason = BY_NUMBER.get(result.reason)
-            if reason is RejectReason.BELOW_SNAPSHOT:
-                # This node has pruned the transaction's block; other nodes may still have it.
+            if reason in (RejectReason.BELOW_SNAPSHOT, RejectReason.ID_ALREADY_USED):
+                # The transaction or its id is in an old block, whose receipt other nodes may have.
+                tracker.is_id_reported_used = reason is RejectReason.ID_ALREADY_USED
                 tracker.sent = True
                 return
             error = self._checker.refusal(endpoint.name, reason.code if reason else "", "")
@@ -336,6 +348,7 @@ class BulkSubmission:
                 self._checker,
                 self._transactions[position],
                 self._wait,
+                self._refutes_old_use,
                 give_up_s=remaining_s,
                 now_ms=self._now_ms,
                 sent_before=self._trackers[position].sent,
@@ -343,6 +356,7 @@ class BulkSubmission:
                 is_part_of_bulk=True,
             )
             try:
+                await self._trackers[position].check_reported_id(self._refutes_old_use)
                 outcome = await submission.run()
             except WalletError as error:
                 self._finish_transaction(position, error)

@@ -114,10 +114,10 @@ class IdempotencyCheck:
             return
         self._has_warned = True
         log.warning(
-            "The wallet cannot look up this account's old payment ids, so a retry pays again once "
-            "the ledger frees its id, by default after two days. Use a token with read:own, or "
-            "read:accounts for this account. If yours has either, list a books service in "
-            "network.json."
+            "The wallet cannot look up this account's old payment ids, so after two days it "
+            "relies on one node to refuse a retry, and cannot report the earlier outcome. Use a "
+            "token with read:own, or read:accounts for this account. If yours has either, list a "
+            "books service in network.json."
         )
 
     async def outcome(self, transaction: Transaction) -> FinalOutcome | None:

@@ -28,6 +28,8 @@ from tallystick.wallet.errors import (
     OutcomeUnknown,
     Untrusted,
     WalletError,
+    build_used_id_error,
+    is_used_id_error,
 )
 from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.submission.retry import receipt_path
@@ -56,6 +58,7 @@ class OutcomePoller:
         self._reader = reader
         self._transaction = transaction
         self._is_pruned = False
+        self._nodes_with_old_use: set[str] = set()
         self._reference = reference
         self._deadline_s = None if timeout_s is None else time.monotonic() + timeout_s
         self._last_error = "no node responded"
@@ -72,6 +75,9 @@ class OutcomePoller:
                 outcome = await self._fetch_archived_outcome()
                 if outcome is not None:
                     return outcome
+            quorum_size = min(self._checker.members.faults + 1, len(self._endpoints.all))
+            if len(self._nodes_with_old_use) >= quorum_size:
+                raise build_used_id_error(self._reference)
             if self._endpoints.closed:
                 raise OutcomeUnknown(
                     "The transaction's outcome is not known yet: the wallet was closed",
@@ -120,6 +126,8 @@ class OutcomePoller:
     def _record_error(self, endpoint: Endpoint, error: Exception) -> None:
         self._last_error = str(error)
         self._is_pruned |= isinstance(error, Archived)
+        if is_used_id_error(error):
+            self._nodes_with_old_use.add(endpoint.name)
         if isinstance(error, NotFound | Archived):
             self._endpoints.well(endpoint)  # A negative response does not make the node unhealthy.
         elif isinstance(error, Silent):

@@ -10,7 +10,7 @@ transaction is reported as expired only with evidence. `Checker` verifies the ev
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import cached_property, partial
 from typing import Literal, TypeAlias, TypeVar
 
@@ -41,6 +41,8 @@ from tallystick.wallet.errors import (
     Unreachable,
     Untrusted,
     WalletError,
+    build_used_id_error,
+    is_used_id_error,
 )
 from tallystick.wallet.submission import attached_credential
 from tallystick.wallet.submission.merged_requests import ATTEMPT_MS_MAX, Attempt, SubmissionMerger
@@ -62,6 +64,9 @@ Wait: TypeAlias = Literal["received", "accepted", "ordered", "final"]
 """The state that a submission waits for. "ordered" means that the transaction has a receipt but may
 be held for manual review.
 """
+
+RefutesOldUse: TypeAlias = Callable[[Reference], Awaitable[bool]]
+"""See `UsedIds.refutes_old_use`."""
 
 TIME_DEPENDENT_REASONS = (
     RejectReason.TOO_FAR_DEADLINE,
@@ -92,6 +97,8 @@ class SubmissionTracker:
         malicious node can keep the bytes and submit them later. See
         `resolve_outcome_after_deadline`.
         """
+        self.is_id_reported_used = False
+        """Whether a node has refused the id as already used, and that is not refuted yet."""
         self.interim_outcome: Interim | None = None
         """The interim outcome, if the transaction was ordered and is waiting for funds or a
         review.
@@ -140,6 +147,15 @@ class SubmissionTracker:
         tls_keys = {key for key, refusal in self._refusals.items() if predicate(refusal)}
         return self._quorum.is_reached(tls_keys)
 
+    async def check_reported_id(self, refutes_old_use: RefutesOldUse) -> None:
+        """Raise `OutcomeUnknown` if a node has refused the id as used and no quorum refutes it.
+
+        One node's report is enough, because the next node may lack the id and pay again.
+        """
+        if self.is_id_reported_used and not await refutes_old_use(self.signed.reference):
+            raise build_used_id_error(self.signed.reference)
+        self.is_id_reported_used = False
+
     def build_final_error(self, detail: str) -> WalletError:
         """Return the error to raise when the submission gives up."""
         reference = self.signed.reference
@@ -172,6 +188,7 @@ class RetryingSubmission:
         checker: Checker,
         signed: Signed,
         wait: Wait,
+        refutes_old_use: RefutesOldUse,
         give_up_s: float | None = None,
         now_ms: Callable[[], int] = unix_ms,
         sent_before: bool = False,
@@ -186,6 +203,7 @@ class RetryingSubmission:
         self._signed = signed
         self._wait = "final" if wait == "ordered" else wait
         self._until_final = wait == "final"
+        self._refutes_old_use = refutes_old_use
         self._now_ms = now_ms
         self._started_s = time.monotonic()
         self._give_up_s = give_up_s
@@ -231,6 +249,7 @@ class RetryingSubmission:
                 outcome = await self._try_node(endpoint)
                 if outcome is not None:
                     return outcome
+                await self._tracker.check_reported_id(self._refutes_old_use)
                 self._raise_if_giving_up()
             is_past_deadline = self._now_ms() > self._signed.valid_until_ms and self._tracker.sent
             if is_past_deadline or self._tracker.reported_late:
@@ -351,8 +370,9 @@ class RetryingSubmission:
         except (NotAccepted, Denied) as request_refusal:
             self._handle_refusal(endpoint, response.key, request_refusal, response.retry_after_s)
             return None
-        except Archived:
-            # This node has pruned the transaction's block; other nodes may still have it.
+        except Archived as error:
+            # The transaction or its id is in an old block, whose receipt other nodes may have.
+            self._tracker.is_id_reported_used = is_used_id_error(error)
             self._tracker.sent = True
             self._endpoints.well(endpoint)
             return None

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from tallystick.network.proofs.id_statements import IDS_MAX, IdFinding, IdUse
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import BY_NUMBER
-from tallystick.wallet.core.outcomes import ReceiptOutcome
+from tallystick.wallet.core.outcomes import ReceiptOutcome, Reference
 from tallystick.wallet.errors import (
     Archived,
     Denied,
@@ -60,6 +60,9 @@ HEIGHT_WAIT_S: Final = 2.0
 OWN_HISTORY_AFTER_S: Final = 2.0
 """Seconds to wait for the books service if the caller has its own copy of the history."""
 
+REFUTATION_TIMEOUT_S: Final = 2.0
+"""Seconds to ask the validators about an id that one node has refused as already used."""
+
 LOOKUP_FAILED: Final = "Nothing was sent: could not check whether this id was used before"
 LOOKUP_FAILED_HINT: Final = "Retry with the same id when the servers are reachable."
 
@@ -79,8 +82,8 @@ class Word(StrEnum):
     """
     LEDGER = "ledger"
     """The full history is unavailable: the validators lack it and `network.json` lists no books
-    service, or the token may not read it. Only the ledger's reservation, about two days, prevents
-    duplicates.
+    service, or the token may not read it. Only the ledger's reservation, about two days, and then
+    the node that receives the transaction prevent duplicates.
     """
 
 
@@ -92,8 +95,8 @@ class NoOutcome:
 
     @property
     def ever(self) -> bool:
-        """Whether the id is known to be unused in the ledger's entire history. If False, duplicates
-        are prevented only for the roughly two days during which the ledger remembers used ids.
+        """Whether the id is known to be unused in the ledger's entire history. If False, only the
+        node that receives a transaction can refuse an id that is older than about two days.
         """
         return self.word is not Word.LEDGER
 
@@ -106,11 +109,9 @@ class UsedBefore(Archived):
 
     use: IdUse | None = None
     """The use, if f+1 validators agree on it."""
-    has_books = True
-    """False if there is no books service that the wallet may ask."""
 
 
-def _build_used_error(finding: IdFinding, *, has_books: bool = True) -> UsedBefore:
+def _build_used_error(finding: IdFinding) -> UsedBefore:
     use = finding.use
     if use is None:
         message = f"A validator reports that this id was used in block {finding.claims[0].height}"
@@ -122,7 +123,7 @@ def _build_used_error(finding: IdFinding, *, has_books: bool = True) -> UsedBefo
         if use.is_settled and use.lacks_terms:
             message += ", but too few of them know for which payee and amount"
     error = UsedBefore(f"{message}. No server supplied the receipt, and nothing was sent.")
-    error.use, error.has_books = use, has_books
+    error.use = use
     return error
 
 
@@ -187,6 +188,18 @@ class UsedIds:
                 `Timeouts.unreachable_s`). Do not sign.
         """
         return await self._retry(partial(self._look_up_once, account, id_), timeout_s)
+
+    async def refutes_old_use(self, reference: Reference) -> bool:
+        """Return whether f+1 validators show that a node was wrong to refuse a transaction with
+        ID_ALREADY_USED: the id is unused, or this very transaction has used it.
+        """
+        try:
+            outcome = await self.outcome_ever(reference.account, reference.id, REFUTATION_TIMEOUT_S)
+        except WalletError:
+            return False
+        if isinstance(outcome, NoOutcome):
+            return outcome.word is Word.MEMBERS
+        return outcome.reference.digest == reference.digest
 
     async def find_candidates(
         self, account: AccountId, ids: Sequence[bytes], timeout_s: float | None = None
@@ -334,7 +347,7 @@ class UsedIds:
         use = finding.use
         if isinstance(result, NoOutcome):
             if any(claim.time_ms < recent_ms for claim in finding.claims):
-                raise _build_used_error(finding, has_books=result.ever)
+                raise _build_used_error(finding)
             if finding.has_unsigned_claim and result.word is not Word.MEMBERS:
                 raise Unreachable("a node reports that the id was used, and too few can confirm it")
         elif use is not None and use.time_ms < recent_ms and (result.height or 0) < use.height:

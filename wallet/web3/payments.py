@@ -27,7 +27,7 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.outcomes import FinalOutcome, Outcome, Settled, is_final
 from tallystick.wallet.core.signed_transaction import Signed
-from tallystick.wallet.errors import Denied, NotAccepted, OutcomeUnknown
+from tallystick.wallet.errors import Denied, NotAccepted, OutcomeUnknown, is_used_id_error
 
 if TYPE_CHECKING:
     from tallystick.network.ethereum.contract_calls import Order
@@ -90,7 +90,8 @@ class Payments:
         try:
             outcome = await self._submit(order, payee, payment_id, signed_copies.append)
         except OutcomeUnknown as error:
-            if not signed_copies:  # An earlier identical payment is still held.
+            # An earlier identical payment is still held, or an old payment had this nonce.
+            if not signed_copies or is_used_id_error(error):
                 raise RpcError(REFUSED, f"{error.message} {error.hint}") from None
             outcome = None  # It may still settle. Receipt requests continue the submission.
         except (NotAccepted, Denied):

@@ -35,10 +35,8 @@ from tallystick.cli.wallet_support.output import (
     EXIT_UNTRUSTED,
     EXIT_USAGE,
     Finished,
-    confirm_or_exit,
     exit_code_for_error,
     exit_with_error,
-    is_interactive,
 )
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
@@ -78,9 +76,6 @@ def pay_file(options: WalletOptions, job: FileJob, json: bool) -> None:
     _exit_on_errors(job, payments, json)
     payments = add_line_errors(payments, loader.skipped_lines)
     require_confirmation(loader.directory, job.payees, json)
-    if loader.repeats and not json and is_interactive():
-        refusal = "Nothing was sent. Remove the lines that are already paid."
-        confirm_or_exit("Are these new payments?", refusal)
     job.check_paths()
     run_progress = _send_payments(loader, payments.lines, json)
     results = run_progress.list_results(payments.lines)

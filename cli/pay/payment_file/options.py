@@ -25,8 +25,9 @@ def _build_file_job(
         str | None,
         typer.Option(
             metavar="NAME",
-            help="With --file: name of the batch, such as payroll-2026-12. Its lines are paid only "
-            "once, however late the command is repeated. Other batches can reuse their ids.",
+            help="With --file: name of the batch, such as payroll-2026-12. Required unless every id "
+            "is a UETR. Its lines are paid only once, and other batches can reuse their ids. Pass "
+            "'' to finish a file that was started without a name.",
         ),
     ] = None,
     skip_bad: Annotated[
@@ -96,7 +97,7 @@ def _build_file_job(
             raise typer.BadParameter("--batch requires --file")
         return None
     try:
-        batch_prefix = "" if batch is None else build_batch_prefix(batch)
+        batch_prefix = None if batch is None else build_batch_prefix(batch)
     except Refused as error:
         raise typer.BadParameter(error.detail, param_hint="--batch") from None
     return FileJob(

@@ -6,9 +6,10 @@ execution. Signatures are verified in `node.core.mempool.admission`, and state c
 `node.core.mempool.prechecks`.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby, repeat
+from math import inf
 from operator import attrgetter
 
 from tallystick.network.wire import bounds
@@ -36,6 +37,7 @@ from tallystick.node.core.mempool.prechecks import (
     lookup_payer_bank,
 )
 from tallystick.node.core.mempool.tx_origins import FromClient, PendingVerifications
+from tallystick.node.core.ports import IdHistory
 
 
 @dataclass(slots=True)
@@ -53,6 +55,8 @@ class ClientIntake:
     """Returns whether a block that validators may already be locked on needs this transaction in
     order to proceed.
     """
+    id_history: IdHistory | None = None
+    """None where no node is assembled around the core, as in the simulator."""
     _checking_count: int = 0
     """Number of transactions whose signatures are being verified."""
     _checking_by_bank: dict[ParticipantId, int] = field(default_factory=dict)
@@ -137,7 +141,9 @@ class ClientIntake:
         self._adjust_unverified_count(origin.participant, -len(results))
         keys = {result.key for result in results if isinstance(result, CheckedBody)}
         used_ids.watch(keys)
-        self._add_verified_transactions(origin, results, now_ms, step)
+        reservation_ends = self.id_history.find_reservation_ends(keys) if self.id_history else {}
+        evaluations = self._evaluate_transactions(origin, results, reservation_ends, now_ms)
+        self._add_verified_transactions(origin, evaluations, now_ms, step)
         used_ids.unwatch([key for key in keys if not batches.pool.has_key(key)])
         # If no other verification is in progress, nothing will join this batch soon.
         batches.flush(now_ms, step, force=not self._checking_count)
@@ -156,7 +162,11 @@ class ClientIntake:
         batches.submissions.reply_with_current_status(token)
 
     def _add_verified_transactions(
-        self, origin: FromClient, check_results: tuple[BodyVerdict, ...], now_ms: int, step: Step
+        self,
+        origin: FromClient,
+        results: list[Answer | PendingTransaction],
+        now_ms: int,
+        step: Step,
     ) -> None:
         """Add verified transactions to the mempool, and queue the new ones for forwarding."""
         batches = self.batches
@@ -165,7 +175,6 @@ class ClientIntake:
         new_transactions: dict[BodyId, PendingTransaction] = {}
         attached: dict[BodyId, BodyId] = {}
         allowances: dict[int, BankAllowance] = {}
-        results = self._evaluate_transactions(origin, check_results, now_ms)
         for (token, index), evaluation in zip(origin.positions, results, strict=True):
             result = evaluation
             body_id = result.body_id if isinstance(result, Answer) else result.body.body_id
@@ -202,7 +211,11 @@ class ClientIntake:
         batches.forwarding.unbatched_ids += pool.deferred.keys() & raw_bodies.keys()
 
     def _evaluate_transactions(
-        self, origin: FromClient, verdicts: tuple[BodyVerdict, ...], now_ms: int
+        self,
+        origin: FromClient,
+        verdicts: tuple[BodyVerdict, ...],
+        reservation_ends: Mapping[bytes, int],
+        now_ms: int,
     ) -> list[Answer | PendingTransaction]:
         """Evaluate each transaction, and refuse the surplus copies among the admissible ones."""
         ledger = self.batches.ledger
@@ -211,7 +224,8 @@ class ClientIntake:
         }
         ledger.state.accounts.prefetch(senders)
         results = [
-            self._evaluate_transaction(body, origin.participant, now_ms) for body in verdicts
+            self._evaluate_transaction(body, origin.participant, reservation_ends, now_ms)
+            for body in verdicts
         ]
         bodies = [result.body for result in results if isinstance(result, PendingTransaction)]
         attached_ids = set()
@@ -227,7 +241,11 @@ class ClientIntake:
         return results
 
     def _evaluate_transaction(
-        self, body: BodyVerdict, participant: ParticipantId | None, now_ms: int
+        self,
+        body: BodyVerdict,
+        participant: ParticipantId | None,
+        reservation_ends: Mapping[bytes, int],
+        now_ms: int,
     ) -> Answer | PendingTransaction:
         """Return the response for a transaction if it is already known, or otherwise the mempool
         entry to add.
@@ -256,6 +274,13 @@ class ClientIntake:
             elif reason is RejectReason.WRONG_KEYS:
                 detail = explain_wrong_keys(ledger, body.transaction, self.clock, now_ms)
             return Answer("refused", body_id, reason, detail)
+        # This follows the check of the account's keys, so that a stranger learns nothing. It uses
+        # the deadline, because the ledger may free the id while the transaction is pending.
+        if (
+            reservation_ends
+            and reservation_ends.get(body.key, inf) < body.transaction.valid_until_ms
+        ):
+            return Answer("refused", body_id, RejectReason.ID_ALREADY_USED)
         return PendingTransaction(body, bank, self.batches.pool.node_id, b"")
 
     def _report_progress(self, body_id: BodyId, token: int, index: int, now_ms: int) -> None:

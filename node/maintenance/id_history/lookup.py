@@ -1,12 +1,15 @@
 """Answers which ids an account has used, from the ledger and from the id history."""
 
 from collections.abc import Sequence
+from collections.abc import Set as AbstractSet
 from typing import Final
 
 import structlog
 
 from tallystick.common.errors import OperationalError
 from tallystick.common.time_units import DAY_MS
+from tallystick.contracts.deadlines import id_reservation_ms
+from tallystick.contracts.state import decode_record
 from tallystick.network.proofs.id_statements import (
     ID_QUERY,
     ID_STATEMENT,
@@ -18,6 +21,7 @@ from tallystick.network.proofs.id_statements import (
     IdUse,
     SignedResponse,
 )
+from tallystick.network.proofs.pending_records import PENDING_RECORD, pending_key
 from tallystick.network.wire.errors import Refused
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
@@ -40,6 +44,30 @@ class IdLookup:
         self._store = store
         self._peers = peers
         peers.serve_queries(LOOKUP_MESSAGE, self._respond_to_peer)
+
+    def find_reservation_ends(self, keys: AbstractSet[bytes]) -> dict[bytes, int]:
+        """Implement `node.core.ports.IdHistory`. An unreadable id history stops no payment."""
+        # The pruner stores an id before it deletes the row, so this order cannot miss one.
+        used_keys = set(self._ledger.state.ids.find_used_ids(keys))
+        if self._store is not None:
+            try:
+                used_keys.update(self._store.find_uses(keys))
+            except OperationalError as error:
+                _log.error("ids not read", error=str(error))
+        return {key: self._find_reservation_end(key) for key in used_keys}
+
+    def _find_reservation_end(self, key: bytes) -> int:
+        ledger = self._ledger
+        reserved_ms = id_reservation_ms(ledger.genesis.parameters)
+        row = ledger.rows.get(schema.TAKEN + key)
+        end_ms = IdUse(*schema.unpack_position(row, 32)).time_ms + reserved_ms if row else 0
+        account, payment_id = key[:20], key[20:]
+        payer = ledger.account(account)
+        value = payer and ledger.state.record(pending_key(payer.participant, account, payment_id))
+        if (record := decode_record(PENDING_RECORD, value)) is None:
+            return end_ms
+        # An instruction's reservation starts when it ends, which for a pending one is after now.
+        return max(end_ms, ledger.time_ms + reserved_ms if record.state else record.until_ms)
 
     async def _respond_to_peer(self, query: bytes) -> bytes:
         return ID_STATEMENT.encode(await self.build_statement(ID_QUERY.decode(query)))

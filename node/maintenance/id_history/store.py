@@ -119,6 +119,8 @@ class IdStore:
 
     def find_uses(self, keys: Iterable[bytes]) -> dict[bytes, IdUse]:
         """Apply `find_use` to many ids, most of which are new, and omit the unused ones."""
+        if not self.spans:
+            return {}
         keys_by_index = {_index_key(key): key for key in keys}
         for index_key in self.rows.find_missing_keys(set(keys_by_index)):
             del keys_by_index[index_key]

@@ -63,7 +63,7 @@ def found_network(folder: Path, python: str) -> None:
             list(pool.map(lambda bank: bank.set_up(settings, {}), banks))
         former_peer = consortium.parties[FORMER_PEER].root_accounts[FORMER_PEER]
         for account in former_peer, *(f"../exchange/{name}.bank.json" for name in safes):
-            consortium.govern("issue", account, FUNDS, "EUR")
+            consortium.govern("issue", account, FUNDS, "EUR", "--id", f"funds-{account}")
         aged = Bank(banks[0].party, list_services(banks[0].folder))
         aged.start([BOOKS])
         aged.wait_until_current()

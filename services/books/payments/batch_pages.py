@@ -42,7 +42,7 @@ from tallystick.services.database.store.approvals import build_signed_transactio
 from tallystick.services.database.visibility import Viewer
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.core.approval_terms import approval_deadline_ms, format_totals
-from tallystick.wallet.core.batch_ids import build_batch_prefix, scope_file
+from tallystick.wallet.core.batch_ids import build_batch_prefix, needs_batch_name, scope_file
 from tallystick.wallet.core.change_description import format_grouped_amount
 from tallystick.wallet.core.payment_file import Line, PaymentFile, parse_payment_file
 from tallystick.wallet.core.signed_transaction import encode_signed
@@ -52,6 +52,10 @@ from tallystick.wallet.history.approval_messages import MessageSummary, summariz
 LINES_PER_PAGE: Final = 100
 ERRORS_SHOWN_MAX: Final = 50
 _INVALID_FORM: Final = "The form data is invalid."
+_NAME_REQUIRED: Final = (
+    "Enter a batch name, such as payroll-2026-12. If this file was already sent without a name, a "
+    "name would pay it again: finish it under Approvals, or with `pay --file --batch ''`."
+)
 _FORM_LINES: Final = msgspec.json.Decoder(list[tuple[int, str, str]])
 """Decodes the number, id and transaction of each line of a reviewed file."""
 
@@ -100,6 +104,8 @@ async def review_file(page_request: PageRequest) -> web.StreamResponse:
             file = scope_file(file, options.batch_prefix)
         if file.errors:
             return await _render_upload_form(page_request, form, [*map(str, file.errors)])
+        if not batch_name and needs_batch_name(file):
+            return await _render_upload_form(page_request, form, [_NAME_REQUIRED])
         lines = [_build_line(terms, line, page_request.now_ms) for line in file.lines]
         if (batch := await batches.check_file(actions, lines, options)) is not None:
             return redirect(f"/approval-batches/{batch.hex()}")

@@ -13,7 +13,7 @@ from tallystick.services.runtime.node_token import read_token
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.approvals import Signer, sign_transaction
 from tallystick.wallet.core.outcomes import Rejected, Settled
-from tallystick.wallet.errors import Denied, WalletError
+from tallystick.wallet.errors import Denied, OutcomeUnknown, WalletError, is_used_id_error
 from tallystick.wallet.keys.external import run_signing
 
 TIMEOUT_S: Final = 15.0
@@ -51,7 +51,12 @@ async def _send_control(wallet: Wallet, signer: Signer, draft: Control) -> Rejec
     signed = await run_signing(
         signer, sign_transaction, draft, wallet.digester.digest(draft), signer
     )
-    outcome = await wallet.send(signed, timeout_s=TIMEOUT_S)
+    try:
+        outcome = await wallet.send(signed, timeout_s=TIMEOUT_S)
+    except OutcomeUnknown as error:
+        if not is_used_id_error(error):
+            raise
+        return RejectReason.ID_TAKEN  # an attestation's id is its payment's digest
     if isinstance(outcome, Rejected):
         return outcome.reason
     if not isinstance(outcome, Settled):

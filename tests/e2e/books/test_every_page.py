@@ -432,7 +432,7 @@ def approve_file(site: Site) -> None:
     with sign_in(site.browser, site.log, bank.pages, bank.token(ANNA), ANNA) as user:
         user.open("/pay/file/sign", "batch_upload")
         user.open("/pay/file", "batch_upload")
-        user.fill(payer=bank.root.account.hex())
+        user.fill(payer=bank.root.account.hex(), batch="may")
         user.choose_file("file", "invoices.csv", content)
         user.press("Review file", "batch_prepare")
         user.choose_keystore(ANNA)

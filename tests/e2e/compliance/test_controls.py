@@ -169,7 +169,7 @@ def test_score_rule_can_be_extended_to_all_payments(net: RunningNetwork) -> None
         Path("list.csv").write_text(f"id,creditor,amount,asset\n1,{shop.hex()},90.00,USD\n")
         assert governor.apply_change({"limit": [{"asset": "USD", "tier": 3} | score_rule]})
         net.fund(net.account("bank-a"), "100.00")
-        output = run_cli("pay", "--file", "list.csv", "--as", "bank-a")
+        output = run_cli("pay", "--file", "list.csv", "--batch", "may", "--as", "bank-a")
         assert output.startswith("exit 1"), output
         assert "DECLINED" in output
 

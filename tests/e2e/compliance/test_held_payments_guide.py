@@ -19,7 +19,9 @@ def test_guide_commands_print_documented_output(network: LocalNetwork) -> None:
     customers = {name: create_customer(network, name) for name in ("alice", "carla", "dev")}
     add_staff_profile(network.folder, "carla-diaz", customers["carla"][-1])
     add_staff_profile(network.folder, "dev-patel", customers["dev"][-1])
-    run_cli_process(network, "issue", customers["alice"][-1], "50000", "USD", *governor)
+    run_cli_process(
+        network, "issue", customers["alice"][-1], "50000", "USD", "--id", "funds", *governor
+    )
     shop = json.loads(run_cli_process(network, "account", "show", "--as", "bank-b", "--json"))[
         "account"
     ]

@@ -19,7 +19,7 @@ def test_documented_commands_print_documented_output(network: LocalNetwork) -> N
         json.loads(run_cli_process(network, "account", "show", "--as", name, "--json"))["account"]
         for name in ("bank-a", "bank-b")
     )
-    run_cli_process(network, "issue", payer, "50000", "USD", *governor)
+    run_cli_process(network, "issue", payer, "50000", "USD", "--id", "funds", *governor)
     for amount in ("8000", "10"):
         run_cli_process(network, "pay", payee, amount, "USD", *bank_a)
     (limits,) = re.findall(r"```toml limits.toml\n(.*?)```", page, re.DOTALL)

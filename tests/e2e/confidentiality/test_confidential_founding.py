@@ -150,7 +150,7 @@ def test_founded_network_admits_a_bank_that_builds_its_own_books(parties: Partie
     terms = [f"--operator={name}" for name in OPERATORS] + ["--bank=bank-a", "--bank=bank-b"]
     parties.found((*OPERATORS, "bank-a", "bank-b"), *terms, "--governor=north")
     assert all(load_config(Path(name, "node/node.toml")).confidential for name in OPERATORS)
-    run("issue", get_account("bank-a"), "10.00", "USD", *act_as("north"))
+    run("issue", get_account("bank-a"), "10.00", "USD", "--id", "funds-a", *act_as("north"))
     run("pay", get_account("bank-b"), "3.00", "USD", *act_as("bank-a"))
 
     own_file = "north/network.json", "--as", "bank-c", "--folder", "bank-c", "--bank-id", 9
@@ -197,7 +197,7 @@ def test_existing_network_becomes_confidential(
     monkeypatch.setattr(resharding.rebuild, "drop_replaced_generations", _skip_drop_replaced)
     terms = "--validator=bank-a", "--bank=bank-b:bank-a", "--governor=bank-a"
     parties.found(("bank-a", "bank-b"), *terms)
-    run("issue", get_account("bank-a"), "10.00", "USD", *act_as("bank-a"))
+    run("issue", get_account("bank-a"), "10.00", "USD", "--id", "funds-a", *act_as("bank-a"))
     run("pay", get_account("bank-b"), "3.00", "USD", *act_as("bank-a"))
     parties.wait_for_history("bank-a", [1000, 300])
 
@@ -236,7 +236,7 @@ def test_existing_network_becomes_confidential(
         "network", "token", "north", "--subject", "north", "--participant", "north", *scopes
     )
     Path("north/tokens/north.jwt").write_text(token)
-    run("issue", get_account("bank-b"), "5.00", "USD", *act_as("bank-a"))
+    run("issue", get_account("bank-b"), "5.00", "USD", "--id", "funds-b", *act_as("bank-a"))
     Path("tiers.toml").write_text(f'[[account]]\naccount = "{get_account("bank-b")}"\ntier = 2\n')
     run("change", "tiers.toml", "--yes", *act_as("north"))
 

@@ -457,7 +457,16 @@ def test_setup_ignores_an_altered_bank_file_and_waits_for_a_valid_one(network) -
     assert (beta.root / "password").read_text() == "secret"
     impostor = shutil.copy(beta.public_file, beta.root / "alpha.bank.json")
     refusal = run(
-        "issue", impostor, "1", "EUR", "--network", alpha.folder, "--as", "issuer", code=2
+        "issue",
+        impostor,
+        "1",
+        "EUR",
+        "--id=impostor",
+        "--network",
+        alpha.folder,
+        "--as",
+        "issuer",
+        code=2,
     )
     assert "is the file of beta" in refusal.output
 
@@ -649,7 +658,17 @@ def send_traced_payment(alpha: Bank, beta: Bank, collector: Collector) -> None:
 @contextmanager
 def exchange_payments(alpha: Bank, beta: Bank, collector: Collector) -> Iterator[None]:
     """Fund alpha and pay beta through the gateways. alpha's services run until the block ends."""
-    run("issue", alpha.public_file, "5000.00", "EUR", "--network", alpha.folder, "--as", "issuer")
+    run(
+        "issue",
+        alpha.public_file,
+        "5000.00",
+        "EUR",
+        "--id=funds",
+        "--network",
+        alpha.folder,
+        "--as",
+        "issuer",
+    )
     message = alpha.root / "payment.xml"
 
     def is_settled() -> bool:
@@ -689,6 +708,7 @@ def test_daily_work_needs_no_root_key(network) -> None:
             alpha.read("bank", "show", "alpha")["root_account"],
             "7",
             "EUR",
+            "--id=mistake",
             *as_alpha,
             "issuer",
         )

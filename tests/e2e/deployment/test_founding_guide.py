@@ -88,7 +88,10 @@ def test_admitted_bank_validates_and_pays_at_latest_level(machines: Machines) ->
     new_bank, issuer = machines[NEW_BANK], machines["central-bank"]
     network_file = json.loads((new_bank.folder / NEW_BANK / "network.json").read_text())
     roots = {bank["name"]: bank["root_account"] for bank in network_file["participants"]}
-    assert run_as_party(issuer, f"issue {roots[NEW_BANK]} 10.00 USD")["outcome"] == "settled"
+    assert (
+        run_as_party(issuer, f"issue {roots[NEW_BANK]} 10.00 USD --id new-bank")["outcome"]
+        == "settled"
+    )
     pay = f"pay {roots['bank-c']} 2.50 USD"
     assert run_as_party(new_bank, pay)["outcome"] == "settled"
     wait_until(

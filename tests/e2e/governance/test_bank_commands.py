@@ -157,7 +157,9 @@ def test_bank_can_detect_and_object_to_key_recovery(network: RunningNetwork) -> 
     Path("pay.csv").write_text(
         f"id,creditor,amount,asset\nA-1,{network.account('bank-a').hex()},2,USD"
     )
-    assert "bank is suspended" in run_cli("pay --file pay.csv --yes --as bank-b", 1).stderr
+    assert (
+        "bank is suspended" in run_cli("pay --file pay.csv --batch may --yes --as bank-b", 1).stderr
+    )
     run_cli(endorse)
     assert run_json("bank show bank-b --as bank-a")["proposal"]["is_endorsed"]
     run_cli(f"bank recovery withdraw bank-b {GOVERNOR}")

@@ -54,7 +54,8 @@ def run_as_bank(network, *args, exit_code=0):
 def pay_file(network, *options, amount="4.00", exit_code=0):
     """Pay a file without its journal, as from another computer."""
     file = network.folder / "payments.csv"
-    file.with_suffix(".csv.journal").unlink(missing_ok=True)
+    for record in network.folder.glob("payments.csv.*"):
+        record.unlink()
     file.write_text(
         f"id,creditor,amount,asset\nINV-7,{network.root_accounts['bank-b']},{amount},USD\n"
     )
@@ -128,6 +129,7 @@ def run_funded_network(folder):
             mixed.root_accounts[OWN],
             "100",
             "USD",
+            "--id=funds",
             "--as",
             "central-bank",
             "--network",
@@ -142,7 +144,7 @@ def run_funded_network(folder):
 def network(tmp_path_factory, returned_payments, clock):
     with run_funded_network(tmp_path_factory.mktemp("ids") / "network") as mixed:
         pay_file(mixed, "--batch", "may")
-        pay_file(mixed)
+        pay_file(mixed, "--batch", "")
         returned_payments.append(pay_and_return(mixed))
         prune_all_blocks(mixed, clock)
         yield mixed
@@ -158,12 +160,23 @@ def past_network(tmp_path, monkeypatch):
         yield mixed
 
 
-def test_named_batch_is_paid_once_and_unnamed_file_recurs(network):
+def test_batch_is_paid_once_after_pruning(network):
     wait_until(lambda: diagnose(network).severity is Verdict.OK, "the ids are incomplete")
     assert pay_file(network, "--batch", "may")["settled_before"] == 1
     (error,) = pay_file(network, "--batch", "may", amount="5.00", exit_code=2)["faults"]
     assert "different details" in error["sentence"]
-    assert pay_file(network)["settled_before"] == 0
+    assert pay_file(network, "--batch", "")["settled_before"] == 1
+
+
+def test_submit_only_token_does_not_pay_again_after_pruning(network):
+    scope = "--subject", "payroll", "--participant", OWN, "--scope", "submit"
+    token = CliRunner().invoke(app, ["network", "token", str(network.folder), *scope]).stdout
+    (token_file := network.folder / "submit-only.jwt").write_text(token)
+    payee, balance = network.root_accounts["bank-b"], ("account", "balance", "--confirmed")
+    before = run_as_bank(network, *balance)["balances"]
+    retry = "pay", payee, "4", "USD", "--id", "may/INV-7", "--token-file", token_file
+    assert run_as_bank(network, *retry, exit_code=3)["error"]["code"] == "ID_ALREADY_USED"
+    assert run_as_bank(network, *balance)["balances"] == before
 
 
 async def test_books_cannot_hide_or_shrink_a_pruned_return(network, returned_payments, monkeypatch):

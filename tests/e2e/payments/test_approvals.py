@@ -42,7 +42,7 @@ def test_multisig_account_pays_only_at_threshold(network: LocalNetwork, tmp_path
         keys += ["--key", json.loads(result.stdout)["public_key"]]
     opened = run_cli_json(network, "account", "open", "--as", "bank-a", *keys, "--threshold", "2")
     company = opened["opened"]
-    run_cli_json(network, "issue", company, "9.00", "USD", "--as", "central-bank")
+    run_cli_json(network, "issue", company, "9.00", "USD", "--id=company", "--as", "central-bank")
 
     request = tmp_path / "rent.json"
     bank_args = ("--as", "bank-a")

@@ -53,6 +53,7 @@ from tests.verifier.npm_package import app, run_command
 __all__ = ["app", "chromium"]
 
 
+PAY_FILE = "pay", "--batch", "", "--file"
 SECRETS = {"anna": bytes([21]) * 32, "ben": bytes([22]) * 32}
 
 
@@ -155,7 +156,7 @@ def test_payment_above_the_networks_limit_never_reaches_an_approver(treasury: Tr
         assert "CAP_PER_PAYMENT" in output
         assert message in output
         file = write_payment_file(treasury, "huge.csv", {"huge-1": "1.00", "huge-2": str(cap + 1)})
-        assert "Line 3" in treasury.run("anna", "pay", "--file", file, code=4)
+        assert "Line 3" in treasury.run("anna", *PAY_FILE, file, code=4)
         assert anna.list_approvals() == listed
 
 
@@ -223,7 +224,7 @@ def write_payment_file(treasury: Treasury, name: str, amounts: dict[str, str]) -
 
 
 def prepare_file(treasury: Treasury, file: str, *options: str) -> str:
-    results = json.loads(treasury.run("anna", "pay", "--file", file, "--json", *options, code=3))
+    results = json.loads(treasury.run("anna", *PAY_FILE, file, "--json", *options, code=3))
     assert {row["outcome"] for row in results["results"]} == {"awaits approval"}
     (batch,) = {row["batch"] for row in results["results"]}
     return batch
@@ -233,18 +234,18 @@ def test_payment_file_is_approved_as_a_whole(treasury: Treasury) -> None:
     before_minor = treasury.balance_minor()
     file = write_payment_file(treasury, "wages.csv", {"0001": "5.00", "Miete März": "150.00"})
     batch = prepare_file(treasury, file)
-    assert f"approval approve {batch[:16]}" in treasury.run("anna", "pay", "--file", file, code=3)
+    assert f"approval approve {batch[:16]}" in treasury.run("anna", *PAY_FILE, file, code=3)
     assert "wages.csv: 2 payments" in treasury.run("ben", "approval", "list", has_key=False)
     review = treasury.run("ben", "approval", "status", batch[:16], has_key=False)
     assert "155.00 USD in 2 payments" in review
     assert "Miete März" in review
     resaved = write_payment_file(treasury, "resaved.csv", {"1": "5.00", "other": "150.00"})
-    assert "was '0001'" in treasury.run("anna", "pay", "--file", resaved, code=4)
+    assert "was '0001'" in treasury.run("anna", *PAY_FILE, resaved, code=4)
     assert "preparer cannot approve" in treasury.run("anna", "approval", "approve", batch, code=4)
     assert treasury.balance_minor() == before_minor
     for _ in range(2):
         assert re.search(r"settled +2", treasury.run("ben", "approval", "approve", batch[:16]))
-    assert "already paid" in treasury.run("anna", "pay", "--file", file)
+    assert "already paid" in treasury.run("anna", *PAY_FILE, file)
     assert treasury.balance_minor() == before_minor - 15_500
 
 
@@ -254,7 +255,7 @@ def test_declined_file_is_prepared_again_only_if_corrected_or_asked(treasury: Tr
     treasury.run(
         "ben", "approval", "decline", prepare_file(treasury, file), *decline, has_key=False
     )
-    assert "ben declined the file (Too much)" in treasury.run("anna", "pay", "--file", file, code=4)
+    assert "ben declined the file (Too much)" in treasury.run("anna", *PAY_FILE, file, code=4)
     again = prepare_file(treasury, file, "--again")
     treasury.run("ben", "approval", "decline", again, *decline, has_key=False)
     corrected = prepare_file(treasury, write_payment_file(treasury, "rent.csv", {"rent": "190.00"}))
@@ -275,7 +276,7 @@ def test_listed_or_declined_file_is_not_paid_once_it_is_within_the_limits(
     try:
         assert prepare_file(treasury, file) == batch
         treasury.run("ben", "approval", "decline", batch, "--reason", "No", has_key=False)
-        assert "ben declined the file" in treasury.run("anna", "pay", "--file", file, code=4)
+        assert "ben declined the file" in treasury.run("anna", *PAY_FILE, file, code=4)
     finally:
         set_limit("100")
     assert treasury.balance_minor() == before_minor
@@ -294,7 +295,7 @@ def test_declined_lines_are_not_paid_after_edits_or_without_the_books(treasury, 
         )
         decline(file)
     monkeypatch.setattr(ApprovalsClient, "_request", AsyncMock(side_effect=Unreachable("down")))
-    assert "cannot check whether an approver" in treasury.run("anna", "pay", "--file", file, code=5)
+    assert "cannot check whether an approver" in treasury.run("anna", *PAY_FILE, file, code=5)
     assert treasury.balance_minor() == before_minor
 
 
@@ -349,7 +350,7 @@ def test_seizure_with_a_pruned_id_is_not_sent_from_a_file_or_a_page(
 
 def test_file_within_the_signing_limits_needs_no_approval(treasury: Treasury) -> None:
     file = write_payment_file(treasury, "small.csv", {"small-1": "1.00", "small-2": "2.00"})
-    assert re.search(r"settled +2", treasury.run("anna", "pay", "--file", file))
+    assert re.search(r"settled +2", treasury.run("anna", *PAY_FILE, file))
 
 
 def test_keystore_signs_in_the_browser_and_is_never_uploaded(

@@ -44,7 +44,11 @@ def run_cli(*args: str, said: str | None = None) -> Result:
 
 def dry_run_file(file: str) -> dict[str, object]:
     return dict(
-        json.loads(run_cli("pay", "--file", file, "--as", "bank-a", "--dry-run", "--json").stdout)
+        json.loads(
+            run_cli(
+                "pay", "--file", file, "--batch", "2026-12", "--as", "bank-a", "--dry-run", "--json"
+            ).stdout
+        )
     )
 
 
@@ -83,7 +87,7 @@ def test_pay_by_name_requires_confirmed_payees(net: RunningNetwork, folder: Path
     Path("list.csv").write_text("id,creditor,amount,asset\neva-1,Eva Lind,3.00,USD\n")
     preview = dry_run_file("list.csv")
     assert [(row["payee"], row["payee_name"]) for row in preview["lines"]] == [(shop, "Eva Lind")]  # type: ignore[attr-defined]
-    pay_args = ("pay", "--file", "list.csv", *clerk_args)
+    pay_args = ("pay", "--file", "list.csv", "--batch", "2026-12", *clerk_args)
     unconfirmed = run_cli(*pay_args)
     assert (unconfirmed.exit_code, "they have not been confirmed" in unconfirmed.stderr) == (
         2,
@@ -137,7 +141,7 @@ def test_interactive_pay_prompts_to_confirm_payees(
     assert run_cli("payees", "add", "Ole Berg", shop, "--as", "bank-a").exit_code == 0
     Path("ole.csv").write_text("id,creditor,amount,asset\nole-1,Ole Berg,4.00,USD\n")
     monkeypatch.setattr(payee_lookup, "is_interactive", lambda: True)
-    pay_args = ("pay", "--file", "ole.csv", "--as", "bank-a")
+    pay_args = ("pay", "--file", "ole.csv", "--batch", "2026-12", "--as", "bank-a")
     declined = run_cli(*pay_args, said="n\n")
     assert (declined.exit_code, f"Ole Berg: Ole Berg, {shop} at bank-b" in declined.stderr) == (
         2,

@@ -75,7 +75,15 @@ def test_level_1_network_replaces_a_dead_validator_and_is_raised(engine, tmp_pat
         network.wait_for_level(NEWEST)
 
         assert {member["id"] for member in network.status(LAGGARD)["members"]} == {0, 2, 3, 501}
-        issue = "issue", network.root_accounts[LAGGARD], "1.00", "USD", *AS_GOVERNOR, "--json"
+        issue = (
+            "issue",
+            network.root_accounts[LAGGARD],
+            "1.00",
+            "USD",
+            "--id=laggard",
+            *AS_GOVERNOR,
+            "--json",
+        )
         assert json.loads(run_tallystick(folder, *issue).stdout)["outcome"] == "settled"
     finally:
         network.stop()

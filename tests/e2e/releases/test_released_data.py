@@ -134,7 +134,8 @@ class ArchivedNetwork(LocalNetwork):
             checks = [c for c in self.list_stored_checks() if c.get("run", "").startswith(prefix)]
             assert checks
             for check in checks:
-                result = json.loads(run(f"{check['run']} --json", (check["exit"],)))
+                command = check["run"].replace("pay --file", "pay --batch= --file")
+                result = json.loads(run(f"{command} --json", (check["exit"],)))
                 assert result[field] == check["says"][field]
 
     def settle_payment(self) -> None:

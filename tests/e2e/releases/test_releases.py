@@ -27,6 +27,7 @@ from localnet.releases import (
     unpack_previous_release,
 )
 from localnet.waiting import TIMEOUT_S, wait_until
+from tallystick.wallet.argument_checks import new_id
 from tests.selection import mark_long_after
 
 FIRST_GROUP, LAST_GROUP = ("bank-a", "bank-b"), ("bank-c", "bank-d")
@@ -215,7 +216,7 @@ class UpgradeScenario:
     def fund(self) -> None:
         for python, bank in ((self.earlier, "bank-a"), (CURRENT_PYTHON, "bank-c")):
             issue = ("issue", self.account(bank), "100.00", "USD", "--as", "central-bank")
-            assert self.network.say(python, *issue)["outcome"] == "settled"
+            assert self.network.say(python, *issue, "--id", new_id())["outcome"] == "settled"
 
     def account(self, name: str) -> str:
         participants = self.network.document["participants"]

@@ -7,6 +7,7 @@ import pytest
 from localnet.network import BOOKS, LocalNetwork, run_tallystick
 from localnet.waiting import WaitTimeout
 from tallystick.testing import running_network
+from tallystick.wallet.argument_checks import new_id
 from tests import replication
 from tests.replicas import Position, Replica, iter_embedded_replicas, iter_process_replicas
 from tests.replication import allow_lag, wait_for_replicas
@@ -45,7 +46,9 @@ def issue_with_wallet(network):
 
 def issue_with_command(network):
     account = network.account("bank-a").hex()
-    run_tallystick(network.folder, "issue", account, "1.00", "USD", "--as", "central-bank")
+    run_tallystick(
+        network.folder, "issue", account, "1.00", "USD", "--id", new_id(), "--as", "central-bank"
+    )
 
 
 @pytest.mark.parametrize("issue", [issue_with_wallet, issue_with_command])

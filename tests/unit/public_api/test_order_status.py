@@ -245,7 +245,9 @@ def test_held_payment_from_file_is_never_paid_twice(
 
     def pay_file(name: str, *options: str) -> tuple[int, list[str]]:
         (file := tmp_path / name).write_text(rows)
-        code, output = run_cli_json(network, "bank-c", "pay", "--file", file, *options)
+        code, output = run_cli_json(
+            network, "bank-c", "pay", "--file", file, "--batch", "may", *options
+        )
         return code, [result["outcome"] for result in output["results"]]
 
     assert pay_file("list.csv", "--allow-hold") == (3, ["settled", "held"])

@@ -7,13 +7,19 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from typer.testing import Result
 
 from tests.unit.wallet.cli_harness import CliHarness
 
 
+def run_file(wallet_cli: CliHarness, path: Path, *args: str) -> Result:
+    """Run `pay --file`. Unless `args` names a batch, the ids stay as the file has them."""
+    return wallet_cli.run("pay", "--file", str(path), "--batch", "", *args)
+
+
 def pay_file(wallet_cli: CliHarness, path: Path, *args: str) -> Any:
     """Run `pay --file --json` and return the exit code and the parsed output."""
-    result = wallet_cli.run("pay", "--file", str(path), "--json", *args)
+    result = run_file(wallet_cli, path, "--json", *args)
     assert "Traceback" not in result.output
     return result.exit_code, json.loads(result.stdout)
 

@@ -31,6 +31,7 @@ from tests.unit.wallet.fake_node import (
     refuse_with,
     settle_all,
 )
+from tests.unit.wallet.payment_files import run_file
 
 
 def test_pay_reports_settled_payment(wallet_cli: CliHarness) -> None:
@@ -102,11 +103,11 @@ def test_invalid_line_in_file_is_reported_by_position_and_nothing_is_sent(
     path = wallet_cli.file(
         f"a,{wallet_cli.creditor},4.00,USD", f"b,{wallet_cli.creditor},4.001,USD"
     )
-    result = wallet_cli.run("pay", "--file", str(path))
+    result = run_file(wallet_cli, path)
     assert result.exit_code == 2
     assert "line 3, column 3 (amount)" in result.stderr
     assert wallet_cli.node.asked == []
-    result = wallet_cli.run("pay", "--file", str(path), "--json")
+    result = run_file(wallet_cli, path, "--json")
     assert json.loads(result.stdout)["faults"][0] == {
         "line": 3,
         "column": "amount",
@@ -119,7 +120,7 @@ def test_invalid_line_in_file_is_reported_by_position_and_nothing_is_sent(
 def test_bad_header_does_not_suggest_skipping(wallet_cli: CliHarness) -> None:
     path = wallet_cli.folder / "payments.csv"
     path.write_text("id,creditor\na,b\n", "utf-8")
-    result = wallet_cli.run("pay", "--file", str(path))
+    result = run_file(wallet_cli, path)
     assert (result.exit_code, "missing columns" in result.stderr) == (2, True)
     assert result.stderr.endswith("Nothing was sent. Correct the lines.\n")
 
@@ -130,7 +131,7 @@ def test_skip_bad_option_pays_remaining_lines(wallet_cli: CliHarness) -> None:
         f"b,{wallet_cli.creditor},4.001,USD",
         f"c,{wallet_cli.creditor},5.00,USD",
     )
-    result = wallet_cli.run("pay", "--file", str(path), "--skip-bad", "--json")
+    result = run_file(wallet_cli, path, "--skip-bad", "--json")
     assert result.exit_code == 0, result.output
     document = json.loads(result.stdout)
     assert [row["outcome"] for row in document["results"]] == ["settled", "settled"]
@@ -143,14 +144,12 @@ def test_skip_bad_option_pays_remaining_lines(wallet_cli: CliHarness) -> None:
 def test_paying_file_twice_does_not_repeat_payments(wallet_cli: CliHarness) -> None:
     wallet_cli.node.manner = reject_reused_ids
     path = wallet_cli.file(*(f"a{number},{wallet_cli.creditor},4.00,USD" for number in range(30)))
-    first = wallet_cli.run(
-        "pay", "--file", str(path), "--receipts", str(wallet_cli.folder / "receipts")
-    )
+    first = run_file(wallet_cli, path, "--receipts", str(wallet_cli.folder / "receipts"))
     assert first.exit_code == 0, first.output
     assert "30" in first.stdout
     assert len(list((wallet_cli.folder / "receipts").iterdir())) == 30
     height = wallet_cli.ledger.height
-    rerun = wallet_cli.run("pay", "--file", str(path))
+    rerun = run_file(wallet_cli, path)
     assert rerun.exit_code == 0, rerun.output
     assert wallet_cli.ledger.height == height
     assert len(set(wallet_cli.node.asked)) == 30, "the same bytes again"
@@ -164,9 +163,9 @@ def test_paying_file_twice_does_not_repeat_payments(wallet_cli: CliHarness) -> N
 def test_file_without_journal_is_not_paid_twice(wallet_cli: CliHarness) -> None:
     wallet_cli.node.manner = reject_reused_ids
     path = wallet_cli.file(f"a,{wallet_cli.creditor},4.00,USD")
-    wallet_cli.run("pay", "--file", str(path))
+    run_file(wallet_cli, path)
     path.with_name("payments.csv.journal").unlink()
-    rerun = wallet_cli.run("pay", "--file", str(path), "--valid-for", "700", "--json")
+    rerun = run_file(wallet_cli, path, "--valid-for", "700", "--json")
     assert rerun.exit_code == 0, rerun.output
     settled = [
         receipt for receipt in wallet_cli.ledger.receipts.values() if not receipt.outcome.reason
@@ -176,9 +175,9 @@ def test_file_without_journal_is_not_paid_twice(wallet_cli: CliHarness) -> None:
 
 def test_changed_line_with_used_id_is_an_error(wallet_cli: CliHarness) -> None:
     path = wallet_cli.file(f"a,{wallet_cli.creditor},4.00,USD")
-    wallet_cli.run("pay", "--file", str(path))
+    run_file(wallet_cli, path)
     path = wallet_cli.file(f"a,{wallet_cli.creditor},9.00,USD")
-    result = wallet_cli.run("pay", "--file", str(path))
+    result = run_file(wallet_cli, path)
     assert result.exit_code == 2
     expected = (
         f"line 2, column 1 (id): a already paid 4.00 USD to {wallet_cli.creditor} in block 1;"
@@ -190,14 +189,14 @@ def test_changed_line_with_used_id_is_an_error(wallet_cli: CliHarness) -> None:
 def test_interrupted_run_resumes_with_same_bytes(wallet_cli: CliHarness) -> None:
     wallet_cli.node.manner = never_respond
     path = wallet_cli.file(f"a,{wallet_cli.creditor},4.00,USD", f"b,{wallet_cli.creditor},5.00,USD")
-    interrupted = wallet_cli.run("pay", "--file", str(path), "--timeout", "0.2", "--json")
+    interrupted = run_file(wallet_cli, path, "--timeout", "0.2", "--json")
     assert interrupted.exit_code == 3, interrupted.output
     assert {row["outcome"] for row in json.loads(interrupted.stdout)["results"]} == {"unknown"}
     journal = path.with_name("payments.csv.journal")
     journal.write_bytes(journal.read_bytes() + b'{"raw":"ab')  # torn mid-line
     wallet_cli.node.manner = settle_all
     submitted = set(wallet_cli.node.asked)
-    result = wallet_cli.run("pay", "--file", str(path))
+    result = run_file(wallet_cli, path)
     assert result.exit_code == 0, result.output
     assert set(wallet_cli.node.asked) == submitted
 
@@ -205,7 +204,7 @@ def test_interrupted_run_resumes_with_same_bytes(wallet_cli: CliHarness) -> None
 def test_corrupt_journal_stops_file_payment(wallet_cli: CliHarness) -> None:
     path = wallet_cli.file(f"a,{wallet_cli.creditor},4.00,USD")
     path.with_name("payments.csv.journal").write_bytes(b'{"raw":"abcd"}\n')
-    result = wallet_cli.run("pay", "--file", str(path))
+    result = run_file(wallet_cli, path)
     assert result.exit_code == 2
     assert "may be made twice" in result.stderr
     assert wallet_cli.node.asked == []
@@ -223,7 +222,7 @@ def test_rejections_are_counted_by_reason(wallet_cli: CliHarness) -> None:
 
     wallet_cli.node.manner = reject_large_payments
     path = wallet_cli.file(f"a,{wallet_cli.creditor},4.00,USD", f"b,{wallet_cli.creditor},9.00,USD")
-    result = wallet_cli.run("pay", "--file", str(path), "--json")
+    result = run_file(wallet_cli, path, "--json")
     assert result.exit_code == 1
     assert json.loads(result.stdout)["summary"] == [
         {"outcome": "rejected", "reason": "INSUFFICIENT_FUNDS", "payments": 1},
@@ -512,7 +511,7 @@ def test_commands_open_account_and_issue_funds(wallet_cli: CliHarness) -> None:
     result = wallet_cli.run("account", "open", "--tier", "1", "--json")
     assert json.loads(result.stdout)["opened"] == OPENED.hex()
     assert decode(wallet_cli.node.asked[0]).tier == 1  # type: ignore[union-attr]
-    result = wallet_cli.run("issue", wallet_cli.creditor, "100.00", "USD", "--json")
+    result = wallet_cli.run("issue", wallet_cli.creditor, "100.00", "USD", "--id=funds", "--json")
     assert json.loads(result.stdout)["outcome"] == "settled"
 
 
@@ -556,7 +555,7 @@ def test_non_genesis_key_requires_account_option(wallet_cli: CliHarness) -> None
         "22" * 32,
     )
     for args in (
-        ("issue", wallet_cli.creditor, "1.00", "USD"),
+        ("issue", wallet_cli.creditor, "1.00", "USD", "--id=funds"),
         ("members", "activate-spare", *spare_args),
         ("members", "change", "--leaving", "1"),
         ("pay", wallet_cli.creditor, "1.00", "USD"),

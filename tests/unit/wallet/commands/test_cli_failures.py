@@ -75,7 +75,7 @@ def test_settled_payment_exits_0_despite_output_failure(
 def test_sending_commands_keep_exit_code_on_output_failure(wallet_cli: CliHarness) -> None:
     approval = write_signed_approval(wallet_cli)
     for args in (
-        f"issue {wallet_cli.creditor} 4.00 USD",
+        f"issue {wallet_cli.creditor} 4.00 USD --id {'ab' * 32}",
         "members change --leaving 3",
         f"approval send {approval}",
     ):
@@ -140,7 +140,7 @@ def test_interrupted_send_prints_id_and_next_steps(
     approval = write_signed_approval(wallet_cli)
     wallet_cli.node.manner = interrupt_and_hang
     for args in (
-        ("issue", wallet_cli.creditor, "4.00", "USD"),
+        ("issue", wallet_cli.creditor, "4.00", "USD", "--id", "ab" * 32),
         ("account", "open"),
         ("members", "change", "--leaving", "3"),
         ("approval", "send", str(approval)),

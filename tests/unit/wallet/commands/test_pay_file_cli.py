@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 
-from tallystick.cli.pay.payment_file import command
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.payment_files import duplicate_detection as earlier
@@ -21,7 +20,13 @@ from tallystick.wallet.submission import bulk
 from tests.unit.wallet.cli_harness import CliHarness
 from tests.unit.wallet.fake_cluster import reject_reused_ids
 from tests.unit.wallet.fake_node import FakeNode, never_respond, reject_with, settle_all
-from tests.unit.wallet.payment_files import advance_three_days, pay_file, read_results, save_as
+from tests.unit.wallet.payment_files import (
+    advance_three_days,
+    pay_file,
+    read_results,
+    run_file,
+    save_as,
+)
 
 
 def test_dry_run_previews_payments_without_side_effects(wallet_cli: CliHarness) -> None:
@@ -45,7 +50,7 @@ def test_dry_run_previews_payments_without_side_effects(wallet_cli: CliHarness) 
         ("c", other_payee, "new"),
     ]
     assert {row["payer"] for row in report["lines"]} == {wallet_cli.network.accounts[1].hex()}
-    output = wallet_cli.run("pay", "--file", str(path), "--dry-run").stdout
+    output = run_file(wallet_cli, path, "--dry-run").stdout
     assert "To pay: 3 payments to 2 payees" in output
     assert "1254.75 USD in 2 payments" in output
     assert (wallet_cli.node.asked, sorted(wallet_cli.folder.rglob("*"))) == ([], files_before)
@@ -61,9 +66,7 @@ def test_dry_run_reports_already_paid_lines(wallet_cli: CliHarness) -> None:
         ("new", None),
     ]
     assert report["totals"] == [{"asset": "USD", "amount": "5.00", "payments": 1, "payees": 1}]
-    assert (
-        "already paid, in block 1" in wallet_cli.run("pay", "--file", str(path), "--dry-run").stdout
-    )
+    assert "already paid, in block 1" in run_file(wallet_cli, path, "--dry-run").stdout
 
 
 def test_dry_run_validates_like_real_run(wallet_cli: CliHarness) -> None:
@@ -117,7 +120,7 @@ def test_rerun_reports_earlier_payments_as_already_paid(wallet_cli: CliHarness) 
     assert report["summary"] == [{"outcome": "settled", "reason": None, "payments": 2}]
     assert report["settled_before"] == 1
     assert [row["detail"] for row in read_results(path)] == ["already paid, in block 1", ""]
-    output = wallet_cli.run("pay", "--file", str(path)).stdout
+    output = run_file(wallet_cli, path).stdout
     assert "already paid" in output
     assert "in blocks 1 to 2" in output
 
@@ -291,10 +294,8 @@ def test_renamed_copy_cannot_change_payment_under_used_id(
     assert report["faults"][0]["sentence"] == (
         f"0003 already paid 7.00 USD to {wallet_cli.creditor} in block 1; a new id would pay 7.50 USD to {other_payee} in addition"
     )
-    advance_three_days(
-        monkeypatch
-    )  # the ledger has forgotten the id, so next month's file may reuse it
-    assert pay_file(wallet_cli, copy, *words)[0] == 0
+    advance_three_days(monkeypatch)
+    assert pay_file(wallet_cli, copy, *words)[0] == 2
 
 
 def test_journal_search_is_limited(wallet_cli: CliHarness, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -308,38 +309,6 @@ def test_journal_search_is_limited(wallet_cli: CliHarness, monkeypatch: pytest.M
     assert pay_file(wallet_cli, path, "--dry-run")[0] == 2
     monkeypatch.setattr(earlier, "JOURNALS_MAX", 1)
     assert pay_file(wallet_cli, path, "--dry-run")[0] == 0
-
-
-def test_ids_reused_next_month_are_paid_with_warning(
-    wallet_cli: CliHarness, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The ledger reserves ids for two days, and many programs number every file from 1."""
-    november = wallet_cli.file(f"1,{wallet_cli.creditor},4.00,USD", name="november.csv")
-    pay_file(wallet_cli, november)
-    advance_three_days(monkeypatch)
-    december = save_as(november, "", "", "december.csv")
-    code, report = pay_file(wallet_cli, december)
-    assert (code, report["results"][0]["settled_before"]) == (0, False)
-    assert "sent before under the same ids, from another file" in report["warnings"][0]
-    assert "november.csv.journal): line 2" in report["warnings"][0]
-    assert "will be paid again" in report["warnings"][0]
-    assert "--batch" in report["warnings"][0]
-    assert len(set(wallet_cli.node.asked)) == 2
-    assert pay_file(wallet_cli, december)[1]["warnings"] == []
-
-
-@pytest.mark.parametrize(("answer", "code", "sent"), [("n", 2, 1), ("y", 0, 2)])
-def test_interactive_run_asks_to_confirm_new_payments(
-    wallet_cli: CliHarness, monkeypatch: pytest.MonkeyPatch, answer: str, code: int, sent: int
-) -> None:
-    path = wallet_cli.file(f"1,{wallet_cli.creditor},4.00,USD")
-    pay_file(wallet_cli, path)
-    advance_three_days(monkeypatch)
-    copy = save_as(path, "", "", "copy.csv")
-    monkeypatch.setattr(command, "is_interactive", lambda: True)
-    result = wallet_cli.run("pay", "--file", str(copy), input=f"{answer}\n")
-    assert "Are these new payments?" in result.stderr
-    assert (result.exit_code, len(set(wallet_cli.node.asked))) == (code, sent)
 
 
 @pytest.mark.parametrize(
@@ -383,7 +352,7 @@ def test_failure_to_write_results_only_warns(wallet_cli: CliHarness) -> None:
     wallet_cli.node.manner = remove_dir_and_settle
     path = wallet_cli.file(f"a,{wallet_cli.creditor},4.00,USD")
     args = ("--results", str(out_dir / "results.csv"), "--receipts", str(out_dir / "receipts"))
-    result = wallet_cli.run("pay", "--file", str(path), *args)
+    result = run_file(wallet_cli, path, *args)
     assert result.exit_code == 0, result.output
     assert "warning: not written" in result.stderr
     assert "settled" in result.stdout
@@ -408,7 +377,7 @@ def test_interrupted_run_reports_progress_and_resumes(
     monkeypatch.setattr(bulk, "WORKERS_PER_NODE", 1)
     wallet_cli.node.manner = settle_then_interrupt
     path = wallet_cli.file(*paid_first, f"b,{wallet_cli.creditor},5.00,USD")
-    result = wallet_cli.run("pay", "--file", str(path))
+    result = run_file(wallet_cli, path)
     assert result.exit_code == 3, result.output
     assert "Interrupted. Of 3 payments: 2 settled, 1 not known yet." in result.stderr
     assert "Run the same command again to resume. Nothing is paid twice." in result.stderr

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from tallystick.cli.pay.payment_file import command
+from tallystick.common.clock import unix_ms
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.payment_table import read_tables
@@ -17,7 +18,13 @@ from tallystick.wallet.payment_files import network_lookup
 from tests.unit.wallet.cli_harness import CliHarness
 from tests.unit.wallet.fake_cluster import reject_reused_ids
 from tests.unit.wallet.fake_node import FakeNode, reject_with
-from tests.unit.wallet.payment_files import advance_three_days, pay_file, read_results, save_as
+from tests.unit.wallet.payment_files import (
+    advance_three_days,
+    pay_file,
+    read_results,
+    run_file,
+    save_as,
+)
 
 
 def delete_local_state(wallet_cli: CliHarness) -> None:
@@ -105,22 +112,19 @@ def test_sampling_detects_reformatted_ids_in_long_file(
     assert len(pay_file(wallet_cli, path, "--dry-run")[1]["faults"]) == 9
 
 
-def test_previously_paid_line_requires_explicit_option_to_continue(
+def test_line_paid_elsewhere_days_ago_is_not_paid_again(
     wallet_cli: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """By then the ledger accepts the id again, and the file may be next month's."""
+    """By then the ledger would accept the id again."""
     path = wallet_cli.file(f"1,{wallet_cli.creditor},4.00,USD")
     pay_file(wallet_cli, path)
     delete_local_state(wallet_cli)
     advance_three_days(monkeypatch)
+    wallet_cli.ledger.time_ms = unix_ms()
     save_as(path, "4.00,USD\n", f"4.00,USD\n2,{wallet_cli.creditor},5.00,USD\n")
-    code, report = pay_file(wallet_cli, path)
-    assert (code, total_paid_minor(wallet_cli)) == (2, 400)
-    assert "in block 1: remove the line" in report["faults"][0]["sentence"]
-    assert pay_file(wallet_cli, path, "--skip-bad")[0] == 0
-    assert total_paid_minor(wallet_cli) == 900
-    assert pay_file(wallet_cli, path, "--new-payments")[0] == 0
-    assert total_paid_minor(wallet_cli) == 1_300
+    for options in (("--new-payments",), ()):
+        assert pay_file(wallet_cli, path, *options)[0] == 0
+        assert total_paid_minor(wallet_cli) == 900
 
 
 def test_dry_run_without_node_warns_about_unchecked_ids(wallet_cli: CliHarness) -> None:
@@ -157,10 +161,7 @@ def test_pay_rejected_option_retries_only_rejected_lines_once(wallet_cli: CliHar
     path = wallet_cli.file(*lines)
     assert pay_file(wallet_cli, path)[0] == 1
     assert read_results(path)[1]["reason"] == "INSUFFICIENT_FUNDS"
-    assert (
-        "--pay-rejected to retry them under new ids"
-        in wallet_cli.run("pay", "--file", str(path)).stdout
-    )
+    assert "--pay-rejected to retry them under new ids" in run_file(wallet_cli, path).stdout
     first = ("0001", "settled", True)
     assert pay_rejected(wallet_cli, path) == [first, ("0002/again-1", "rejected", False)]
     wallet_cli.node.manner = reject_reused_ids  # the account has been funded
@@ -299,8 +300,7 @@ def test_corrected_line_stays_paid_without_pay_rejected_option(
         delete_local_state(wallet_cli)
     advance_three_days(monkeypatch)
     code, report = pay_file(wallet_cli, path)
-    assert (code, total_paid_minor(wallet_cli)) == (2, 700)
-    assert "0002/again-1 was already paid" in report["faults"][0]["sentence"]
+    assert (code, report["settled_before"], total_paid_minor(wallet_cli)) == (0, 1, 700)
 
 
 def test_results_escape_formulas_after_semicolons(wallet_cli: CliHarness) -> None:

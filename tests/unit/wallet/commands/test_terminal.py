@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from tallystick.cli.wallet_support import submission
 from tallystick.cli.wallet_support.output import show_table
 from tallystick.cli.wallet_support.proof_files import read_proof
 from tallystick.common.terminal_output import SafeStream
@@ -21,7 +22,7 @@ from tests.unit.wallet.cli_harness import CliHarness
 def test_amount_with_separators_is_usage_error_with_example(
     wallet_cli: CliHarness, amount: str
 ) -> None:
-    result = wallet_cli.run("issue", wallet_cli.creditor, amount, "USD")
+    result = wallet_cli.run("issue", wallet_cli.creditor, amount, "USD", "--id=funds")
     assert result.exit_code == 2
     assert "such as 1000.00" in " ".join(result.stderr.replace("│", " ").split())
     assert wallet_cli.node.asked == []
@@ -33,7 +34,9 @@ def test_amount_with_separators_is_usage_error_with_example(
 def test_unknown_participant_error_lists_valid_names(
     wallet_cli: CliHarness, words: tuple[str, ...]
 ) -> None:
-    words = (*words, wallet_cli.creditor, "1", "USD") if words == ("issue",) else words
+    words = (
+        (*words, wallet_cli.creditor, "1", "USD", "--id=funds") if words == ("issue",) else words
+    )
     result = wallet_cli.run(*words, "--as", "bank-x")
     assert result.exit_code == 2, result.output
     assert "'bank-x'" in result.stderr
@@ -250,3 +253,17 @@ def test_new_key_can_be_written_to_symlink_or_pipe(wallet_cli: CliHarness) -> No
         assert json.load(pipe)["version"] == 3
     assert link.is_symlink()
     assert (wallet_cli.folder / "vault.json").stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize(("has_terminal", "code", "sent_count"), [(False, 2, 0), (True, 0, 1)])
+def test_issue_needs_an_id_unless_it_runs_in_a_terminal(
+    wallet_cli: CliHarness,
+    monkeypatch: pytest.MonkeyPatch,
+    has_terminal: bool,
+    code: int,
+    sent_count: int,
+) -> None:
+    monkeypatch.setattr(submission, "is_interactive", lambda: has_terminal)
+    result = wallet_cli.run("issue", wallet_cli.creditor, "4.00", "USD")
+    assert (result.exit_code, len(wallet_cli.node.asked)) == (code, sent_count)
+    assert ("a script must pass an id" in result.stderr) != has_terminal

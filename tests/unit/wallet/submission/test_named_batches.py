@@ -4,16 +4,24 @@ The fake node settles every new transaction, like a ledger that no longer reserv
 """
 
 import pytest
+from msgspec.structs import replace
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet.core.approvals import sign_transaction
+from tallystick.wallet.core.signed_transaction import encode_signed
 from tallystick.wallet.core.tx_builder import parse_id
 from tallystick.wallet.errors import NotSent
+from tallystick.wallet.payment_files.journal import Journal
 from tests.unit.wallet.fake_cluster import LONG_TIMEOUTS, FakeCluster
 from tests.unit.wallet.fake_node import reject_with, settle_all
 from tests.unit.wallet.networks import small_network
 from tests.unit.wallet.payment_files import advance_three_days, pay_file, save_as
 
 MAY = "--batch", "2026-05"
+UNNAMED = "--batch", ""
+UETR = "eb6305c9-1f7f-49de-aed0-16487c27b42d"
 UNFUNDED = reject_with(RejectReason.INSUFFICIENT_FUNDS)
 
 
@@ -50,14 +58,57 @@ def test_reformatted_id_is_detected_within_a_batch(wallet_cli, path):
         delete_journals(wallet_cli)
 
 
-@pytest.mark.parametrize(("first", "second"), [(MAY, ()), ((), MAY)])
-def test_adding_or_forgetting_the_name_does_not_pay_again(wallet_cli, path, first, second):
-    pay_file(wallet_cli, path, *first)
-    assert "--batch to resume" in pay_file(wallet_cli, path, *second)[1]["faults"][0]["sentence"]
+@pytest.mark.parametrize("options", [(), ("--dry-run",), ("--new-payments",), ("--skip-bad",)])
+def test_file_without_a_batch_name_is_refused(wallet_cli, path, options):
+    result = wallet_cli.run("pay", "--file", str(path), *options)
+    assert (result.exit_code, wallet_cli.node.asked) == (2, [])
+    assert "needs a batch name" in result.stderr
+    assert "pass --batch '' instead" in result.stderr
+
+
+def test_file_of_uetrs_is_paid_once_with_any_name_or_none(wallet_cli):
+    path = wallet_cli.file(f"{UETR},{wallet_cli.creditor},4.00,USD")
+    for options in ((), MAY, UNNAMED):
+        assert wallet_cli.run("pay", "--file", str(path), *options).exit_code == 0
     assert len(wallet_cli.ledger.receipts) == 1
 
 
-@pytest.mark.parametrize("name", ["", "2026/05", "x" * 65])
+@pytest.mark.parametrize("lost", ["payments.csv.journal", "payments.csv.results.csv"])
+@pytest.mark.parametrize("id_text", ["0001", "2026/001", "AB" * 32])
+@pytest.mark.parametrize(("first", "second"), [(MAY, UNNAMED), (UNNAMED, MAY)])
+def test_adding_or_dropping_the_name_does_not_pay_again(wallet_cli, first, second, id_text, lost):
+    path = wallet_cli.file(f"{id_text},{wallet_cli.creditor},4.00,USD")
+    pay_file(wallet_cli, path, *first)
+    (wallet_cli.folder / lost).unlink()
+    code, report = pay_file(wallet_cli, path, *second, "--new-payments")
+    assert (code, "would pay it again" in report["error"]["sentence"]) == (2, True)
+    assert pay_file(wallet_cli, path, *first)[1]["settled_before"] == 1
+    assert len(wallet_cli.ledger.receipts) == 1
+
+
+def test_file_name_is_free_for_a_batch_once_its_unnamed_records_are_moved(wallet_cli, path):
+    pay_file(wallet_cli, path, *UNNAMED)
+    for record in wallet_cli.folder.glob("payments.csv.*"):
+        record.rename(record.with_name(f"old-{record.name}"))
+    code, report = pay_file(wallet_cli, path, *MAY)
+    assert (code, report["settled_before"], len(wallet_cli.ledger.receipts)) == (0, 0, 2)
+
+
+def test_unfinished_recurring_file_is_not_reported_as_paid(wallet_cli, path, monkeypatch):
+    """Release 0.6.0 signed this month's line under the id that last month's file had used."""
+    pay_file(wallet_cli, path, *UNNAMED)
+    advance_three_days(monkeypatch)
+    network, digester = wallet_cli.network, wallet_cli.network.digester
+    (paid,) = wallet_cli.ledger.receipts.values()
+    draft = replace(decode(paid.transaction), valid_until_ms=unix_ms() + 600_000, witnesses=())
+    signed = sign_transaction(draft, digester.digest(draft), network.signers[1])
+    journal = Journal.open(wallet_cli.folder / "june.csv.journal", digester)
+    journal.record_signed([encode_signed(signed, digester)])
+    report = pay_file(wallet_cli, save_as(path, "", "", "june.csv"), *UNNAMED, "--dry-run")[1]
+    assert (report["already_paid"], report["sent_before"]) == (0, 1)
+
+
+@pytest.mark.parametrize("name", [" ", "2026/05", "x" * 65])
 def test_invalid_batch_name_is_refused(wallet_cli, path, name):
     result = wallet_cli.run("pay", "--file", str(path), "--batch", name)
     assert (result.exit_code, "a batch name must" in result.output) == (2, True)

@@ -153,6 +153,18 @@ def test_upload_scopes_ids_to_the_named_batch(bank: ApprovingBank) -> None:
     assert (page.status, "may/0002" in page.text) == (200, True)
 
 
+@pytest.mark.parametrize(
+    ("id_text", "status"), [("0002", 400), ("eb6305c9-1f7f-49de-aed0-16487c27b42d", 200)]
+)
+def test_upload_needs_a_batch_name_unless_every_id_is_a_uetr(bank, id_text, status) -> None:
+    content = f"id,creditor,amount,asset\n{id_text},{bank.payee.account.hex()},5,USD"
+    anna = bank.sign_in(ANNA)
+    mark = re.findall(r'name="mark" value="([^"]+)"', anna.open("/pay/file").html)[0]
+    fields = {"mark": mark, "payer": bank.root.account.hex(), "batch": " ", "file": content}
+    page = anna.upload("/pay/file", {name: text.encode() for name, text in fields.items()})
+    assert (page.status, "Enter a batch name" in page.text) == (status, status == 400)
+
+
 def test_file_is_refused_if_only_the_validators_know_its_id(bank, monkeypatch) -> None:
     batch, ids = prepare_batch(bank, "paid")
     sign(bank, batch, ids)
