@@ -2,7 +2,8 @@
 
 A client told that a settled payment was refused might pay again with a new id. Transactions refused
 by a rate limit or an overloaded node are therefore looked up in the certified ledger first. This
-module limits the time spent on those lookups.
+module limits the time spent on those lookups. It also keeps a lookup from reporting an old id's retry
+as not found.
 """
 
 from collections.abc import Sequence
@@ -52,6 +53,18 @@ async def resolve_duplicates(
                 dependencies, principal, bodies[index], answers[index]
             )
     return tuple(results)
+
+
+def refuse_old_id(dependencies: ApiDependencies, key: bytes, deadline_ms: int | None) -> None:
+    """Raise `Refused(ID_ALREADY_USED)` if admission refuses this id with this deadline.
+
+    A client that got NOT_FOUND would conclude that its retry has expired, and pay with a new id.
+    """
+    lookup = dependencies.id_lookup
+    if lookup is None or deadline_ms is None:
+        return
+    if lookup.find_reservation_ends({key}).get(key, deadline_ms) < deadline_ms:
+        raise Refused(RejectReason.ID_ALREADY_USED)
 
 
 def _look_up_submission(

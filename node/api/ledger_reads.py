@@ -29,6 +29,7 @@ from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND, body_id, 
 from tallystick.node.api import schemas
 from tallystick.node.api.checkpoints import parse_height
 from tallystick.node.api.dependencies import DEPENDENCIES, SCHEDULER
+from tallystick.node.api.duplicate_lookup import refuse_old_id
 from tallystick.node.api.outcome_summary import summarize_outcome
 from tallystick.node.api.ports import Ledger, LocationView
 from tallystick.node.api.receipt_reads import read_receipt, read_receipt_bundle
@@ -124,15 +125,15 @@ async def get_receipt(request: web.Request) -> web.Response:
     payment_id = parse_path_bytes(request, "id", 32)
     requested_body_id = parse_query_bytes(request, "body_id", 32)
     digest = parse_query_bytes(request, "digest", 32)
-    deadline_ms = _parse_deadline(request)
-    reader = request.app[DEPENDENCIES].node.reader
+    dependencies, deadline_ms = request.app[DEPENDENCIES], _parse_deadline(request)
+    reader = dependencies.node.reader
     location = await _locate_rejected_transaction(request, account, payment_id, requested_body_id)
     location = location or reader.locate(account, payment_id)
     if location is None:
         if _get_authorized_pending_record(reader, principal, account, payment_id) is not None:
             raise _pruned_payment_error()
         reader.require_history(deadline_ms)
-        _refuse_old_id(request, account + payment_id, deadline_ms)
+        refuse_old_id(dependencies, account + payment_id, deadline_ms)
         raise Refused(
             RejectReason.NOT_FOUND,
             "No receipt yet: the transaction has not been ordered, or this node does not know it.",
@@ -143,7 +144,7 @@ async def get_receipt(request: web.Request) -> web.Response:
     # Authorize before revealing anything.
     check_receipt_access(reader, principal, receipt, is_sender)
     if digest is not None and location.digest != digest:
-        _refuse_old_id(request, account + payment_id, deadline_ms)
+        refuse_old_id(dependencies, account + payment_id, deadline_ms)
         raise Refused(
             RejectReason.NOT_FOUND,
             "This payment id was used by a different transaction (its digest differs from the "
@@ -155,8 +156,7 @@ async def get_receipt(request: web.Request) -> web.Response:
     matches_body_id = requested_body_id in (None, receipt.outcome.body_id)
     if not (matches_id and matches_body_id):
         if matches_id:
-            now_ms = request.app[DEPENDENCIES].now_ms()
-            _refuse_old_id(request, account + payment_id, deadline_ms or now_ms)
+            refuse_old_id(dependencies, account + payment_id, deadline_ms or dependencies.now_ms())
         raise Refused(
             RejectReason.NOT_FOUND, "There is no receipt with that body_id for this account and id."
         )
@@ -164,18 +164,6 @@ async def get_receipt(request: web.Request) -> web.Response:
         receipt = strip_findings(receipt)
     # Use the canonical encoding, so that a response saved with `curl` can be verified.
     return web.Response(body=receipt_to_bytes(receipt), content_type="application/json")
-
-
-def _refuse_old_id(request: web.Request, key: bytes, deadline_ms: int | None) -> None:
-    """Raise `Refused(ID_ALREADY_USED)` if admission refuses this id with this deadline.
-
-    A client that got NOT_FOUND would conclude that its retry has expired, and pay with a new id.
-    """
-    lookup = request.app[DEPENDENCIES].id_lookup
-    if lookup is None or deadline_ms is None:
-        return
-    if lookup.find_reservation_ends({key}).get(key, deadline_ms) < deadline_ms:
-        raise Refused(RejectReason.ID_ALREADY_USED)
 
 
 async def _locate_rejected_transaction(

@@ -62,8 +62,9 @@ class IdLookup:
         row = ledger.rows.get(schema.TAKEN + key)
         end_ms = IdUse(*schema.unpack_position(row, 32)).time_ms + reserved_ms if row else 0
         account, payment_id = key[:20], key[20:]
-        payer = ledger.account(account)
-        value = payer and ledger.state.record(pending_key(payer.participant, account, payment_id))
+        if (payer := ledger.account(account)) is None:
+            return end_ms
+        value = ledger.state.record(pending_key(payer.participant, account, payment_id))
         if (record := decode_record(PENDING_RECORD, value)) is None:
             return end_ms
         # An instruction's reservation starts when it ends, which for a pending one is after now.

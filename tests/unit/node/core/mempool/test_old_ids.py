@@ -16,6 +16,7 @@ from tallystick.node.maintenance.id_history.store import IdStore
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.pruner import prune
 from tallystick.node.storage.memory_store import MemoryStore
+from tests.unit.node.core.controls_network import ControlsNetwork
 from tests.unit.node.core.replica_network import STEADY, ReplicaNetwork
 from tests.unit.node.maintenance.sample_ledgers import read_stored_rows
 
@@ -60,6 +61,19 @@ def test_reserved_id_gets_a_receipt_unless_the_deadline_outlasts_the_reservation
     answer = retry(network, payment)
     outcomes = network.get_replica(0).ledger.block(answer.height).outcomes
     assert OUTCOME.decode(outcomes[answer.index]).reason == RejectReason.ID_TAKEN.number
+
+
+def test_pending_instruction_keeps_its_id_reserved():
+    network = ControlsNetwork()
+    pending = network.outcome(network.authorization())
+    ledger = network.get_replica(0).ledger
+    parameters = network.genesis.parameters
+    network.now_ms = target_ms = network.now_ms + 2 * id_reservation_ms(parameters)
+    while ledger.time_ms < target_ms:
+        network.advance_time(100)
+    key = pending.account + pending.id
+    ends = IdLookup(ledger, None, Mock()).find_reservation_ends({key})
+    assert ends[key] > network.now_ms + parameters.max_validity_ms
 
 
 def test_validators_vote_for_an_old_id_that_a_node_without_history_has_admitted(network, payment):
