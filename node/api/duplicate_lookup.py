@@ -2,8 +2,8 @@
 
 A client told that a settled payment was refused might pay again with a new id. Transactions refused
 by a rate limit or an overloaded node are therefore looked up in the certified ledger first. This
-module limits the time spent on those lookups. It also keeps a lookup from reporting an old id's retry
-as not found.
+module limits the time spent on those lookups. It also keeps a receipt lookup from reporting the
+retry of an old id as not found.
 """
 
 from collections.abc import Sequence
