@@ -48,6 +48,7 @@ def build_request(network, principal, query="", **path) -> FakeRequest:
         network=Network(network.genesis),
         confidential=True,
         arrivals=None,
+        id_lookup=None,
         read_signer=SimpleNamespace(sign_statement=lambda statement: SIGNATURE),
     )
     request = FakeRequest({PRINCIPAL: principal})
