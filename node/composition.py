@@ -56,6 +56,7 @@ from tallystick.node.maintenance.backup_segments import BACKED_UP, WIRE_CHUNK_BY
 from tallystick.node.maintenance.id_history.lookup import IdLookup
 from tallystick.node.maintenance.id_history.peer_queries import PeerQueries
 from tallystick.node.maintenance.id_history.returns import ReturnLookup
+from tallystick.node.maintenance.id_history.store import IdStore
 from tallystick.node.node_keys import KeyFiles, ValidatorKeys, adopt_storage_key
 from tallystick.node.observer.http_app import make_observer_app
 from tallystick.node.observer.monitor import Observer
@@ -177,7 +178,6 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         read_signer = ReadSigner(signer, ledger, lambda: driver.halted is not None)
         id_store = open_node_id_store(config, ledger, store, cleanup)
         peer_queries = PeerQueries(ledger, shared.connections, read_signer.sign_statement)
-        id_lookup = replica.intake.clients.id_history = IdLookup(ledger, id_store, peer_queries)
         dependencies = ApiDependencies(
             network=shared.network,
             node=driver,
@@ -185,7 +185,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             assessor=scoring_submitter,
             node_id=signer.node,
             read_signer=read_signer,
-            id_lookup=id_lookup,
+            id_lookup=_attach_id_lookup(replica, id_store, peer_queries),
             return_lookup=ReturnLookup(ledger, replica.reader, id_store, peer_queries),
             confidential=config.confidential,
             leading=driver.leadership,
@@ -207,6 +207,13 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             Component("scores", _noop, scoring_submitter.close),
         )
         return shared.assemble_node(driver, listener, cleanup.pop_all(), extras, driver.wait_halted)
+
+
+def _attach_id_lookup(replica: Replica, store: IdStore | None, peers: PeerQueries) -> IdLookup:
+    """Return the node's id lookup, with which admission then refuses old ids."""
+    lookup = IdLookup(replica.ledger, store, peers)
+    replica.intake.clients.id_history = lookup
+    return lookup
 
 
 def _build_validator_app(dependencies: ApiDependencies, replica: Replica) -> web.Application:
