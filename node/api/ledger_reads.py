@@ -29,6 +29,7 @@ from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND, body_id, 
 from tallystick.node.api import schemas
 from tallystick.node.api.checkpoints import parse_height
 from tallystick.node.api.dependencies import DEPENDENCIES, SCHEDULER
+from tallystick.node.api.duplicate_lookup import refuse_old_id
 from tallystick.node.api.outcome_summary import summarize_outcome
 from tallystick.node.api.ports import Ledger, LocationView
 from tallystick.node.api.receipt_reads import read_receipt, read_receipt_bundle
@@ -114,7 +115,7 @@ def with_quorum_read(
         **READ,
     },
     for_payer=True,
-    refusals=(*OWN_LOOKUP, RejectReason.BELOW_SNAPSHOT),
+    refusals=(*OWN_LOOKUP, RejectReason.BELOW_SNAPSHOT, RejectReason.ID_ALREADY_USED),
 )
 @with_quorum_read
 async def get_receipt(request: web.Request) -> web.Response:
@@ -124,13 +125,15 @@ async def get_receipt(request: web.Request) -> web.Response:
     payment_id = parse_path_bytes(request, "id", 32)
     requested_body_id = parse_query_bytes(request, "body_id", 32)
     digest = parse_query_bytes(request, "digest", 32)
-    reader = request.app[DEPENDENCIES].node.reader
+    dependencies, deadline_ms = request.app[DEPENDENCIES], _parse_deadline(request)
+    reader = dependencies.node.reader
     location = await _locate_rejected_transaction(request, account, payment_id, requested_body_id)
     location = location or reader.locate(account, payment_id)
     if location is None:
         if _get_authorized_pending_record(reader, principal, account, payment_id) is not None:
             raise _pruned_payment_error()
-        reader.require_history(_parse_deadline(request))
+        reader.require_history(deadline_ms)
+        refuse_old_id(dependencies, account + payment_id, deadline_ms)
         raise Refused(
             RejectReason.NOT_FOUND,
             "No receipt yet: the transaction has not been ordered, or this node does not know it.",
@@ -141,6 +144,7 @@ async def get_receipt(request: web.Request) -> web.Response:
     # Authorize before revealing anything.
     check_receipt_access(reader, principal, receipt, is_sender)
     if digest is not None and location.digest != digest:
+        refuse_old_id(dependencies, account + payment_id, deadline_ms)
         raise Refused(
             RejectReason.NOT_FOUND,
             "This payment id was used by a different transaction (its digest differs from the "
@@ -151,6 +155,8 @@ async def get_receipt(request: web.Request) -> web.Response:
     matches_id = receipt.outcome.account == account and receipt.outcome.id == payment_id
     matches_body_id = requested_body_id in (None, receipt.outcome.body_id)
     if not (matches_id and matches_body_id):
+        if matches_id:
+            refuse_old_id(dependencies, account + payment_id, deadline_ms or dependencies.now_ms())
         raise Refused(
             RejectReason.NOT_FOUND, "There is no receipt with that body_id for this account and id."
         )

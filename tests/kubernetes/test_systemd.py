@@ -50,7 +50,7 @@ for command in draft 'publish --yes'; do
     tallystick directory $command directory.toml --exchange exchange --network bank-a --as bank-a
 done
 on_both tallystick bank setup --yes
-tallystick issue exchange/bank-a.bank.json 500000.00 USD --network bank-a --as issuer
+tallystick issue exchange/bank-a.bank.json 500000.00 USD --id funds --network bank-a --as issuer
 for pid in $(grep -h . bank-?/node/node.pid); do kill $pid; tail --pid $pid -s 0.1 -f /dev/null; done
 sed -i '1i verifiers = "processes"\\nverifier_count = 2' bank-b/node/node.toml
 """
