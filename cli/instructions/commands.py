@@ -17,7 +17,7 @@ from tallystick.cli.wallet_support.options import (
     Timeout,
 )
 from tallystick.cli.wallet_support.output import show_json, show_pairs
-from tallystick.cli.wallet_support.submission import Sending, send_and_report
+from tallystick.cli.wallet_support.submission import RepeatableSending, Sending, send_and_report
 from tallystick.cli.wallet_support.text_arguments import read_text_or_file
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.authorization import Authorization
@@ -158,7 +158,7 @@ def authorizations(*, holder: Holder, json: Json = False) -> None:
         show_pairs({"expires": format_timestamp(document["expires_ms"])} | fields)
 
 
-def redeem(amount: Amount, asset: Asset, *, sender: Sending) -> None:
+def redeem(amount: Amount, asset: Asset, *, sender: RepeatableSending) -> None:
     """Destroy units of an asset that you issued and hold. Only the issuer can redeem units."""
     sender.call(Wallet.redeem, amount, asset)
 

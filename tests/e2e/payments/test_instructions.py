@@ -564,7 +564,7 @@ def test_cli_authorizes_captures_splits_and_settles_deal(
     assert "leg 1" in run_cli(
         "split", "USD", f"{bank_b}=9.00", f"{central_bank}=1.00", bank="bank-a", as_json=False
     )
-    assert run_cli("redeem", "1.00", "USD", bank="central-bank")["type"] == "redemption"
+    assert run_cli("redeem", "1.00", "USD", "--id=r", bank="central-bank")["type"] == "redemption"
 
     until = (datetime.now(UTC) + timedelta(hours=1)).isoformat()
     our_terms, their_terms, approval = (
