@@ -197,8 +197,8 @@ class BankSettings:
     readers: tuple[str, ...] = ()
     """The names of the staff who get a read-only token. They need no key."""
     payment_id: Literal["", "any", "uetr", "txid"] = ""
-    """Whether your payment hub gives every pacs.008 and pacs.009 a UETR (`uetr`), or none (`txid`).
-    The default, `any`, accepts both and is slower. New files set `uetr`, which is permanent.
+    """Whether your payment hub gives every pacs.008 and pacs.009 a UETR (`uetr`). New files set
+    that, and it is permanent. The default, `any`, accepts both forms, and `txid` means the same.
     """
     structured_addresses: bool = False
     """Whether payments in both directions must have each town and country in its own field."""

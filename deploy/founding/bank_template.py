@@ -36,8 +36,8 @@ exchange = {exchange}
 # payers = ["Tara Novak"]             # exceptions, who pay alone within the gateway's limits
 # readers = ["Rui Costa"]             # staff who only read
 
-# Your payment hub's interbank payments all have a UETR. If none has, as in SEPA, set "txid".
-payment_id = "uetr"                   # permanent once used; "any" accepts both, and is slower
+# Your payment hub's interbank payments all have a UETR. Otherwise, as in SEPA, set "any".
+payment_id = "uetr"                   # permanent once used; "any" accepts both forms
 # schedule_orders = true              # keep customers' orders for later dates and holidays
 # instant = true                      # once your payment hub answers offers of instant payments
 

@@ -13,16 +13,15 @@ DERIVED_UETR = "00000000-0000-4000-8000-000000000001"
 def list_example_markers() -> dict[str, markers.Marker]:
     """Return a marker of each kind, with the values that the wire formats state."""
     payment_id, return_id = (derive_payment_id(name, UETR) for name in ("pacs.008", "pacs.004"))
-    digest, change = bytes(range(32)), markers.FormChange("uetr", 1_000, 2_000)
+    digest, derived_id = bytes(range(32)), derive_payment_id("pacs.008", DERIVED_UETR)
     return {
         "refusal": markers.Refusal(payment_id, "RC04"),
         "missed_date": markers.MissedDate(payment_id, date(2027, 1, 4)),
         "recalled": markers.MissedDate(payment_id, None),
         "fingerprint": markers.Fingerprint(payment_id, 2_000, digest),
-        "txid_claim": markers.TransactionClaim(DERIVED_UETR, 1, markers.Claim(UETR, digest[:12])),
+        "txid_assignment": markers.Refusal(derived_id, "AM05", UETR),
         "file_claim": markers.FileClaim(digest, digest[:16]),
-        "declaration": markers.Declaration(1, change),
-        "uetr_flag": markers.UetrFlag(change),
+        "uetr_flag": markers.UetrFlag(1_000, 2_000),
         "former_account": markers.FormerAccount(AccountId(b"\1" * 20), 1, AccountId(b"\2" * 20)),
         "return_reservation": markers.ReturnReservation(7, 3, 1, return_id),
         "return_claim": markers.ReturnClaim(7, 3, return_id),

@@ -13,7 +13,7 @@ from sqlalchemy import ColumnElement, Table, and_, or_
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
-from tallystick.wallet.core.marker_transactions import REJECTION_PREFIX
+from tallystick.wallet.core.marker_transactions import REJECTION_PREFIX, UETR_ASSIGNMENT_NOTES
 
 _TRANSFER: Final = NUMBER_BY_KIND[Transfer]
 
@@ -65,11 +65,12 @@ def rejection_condition(payments: Table) -> ColumnElement[bool]:
     """
     columns = payments.c
     has_note = columns.request.between(REJECTION_PREFIX, REJECTION_PREFIX + b"\xff" * 32)
+    is_assignment = columns.request.between(*UETR_ASSIGNMENT_NOTES)
     has_id = columns.reason == RejectReason.SAME_ACCOUNT.number
     has_uetr = or_(
         columns.id <= bytes(8) + b"\xff" * 24, columns.id.between(b"pacs.004", b"pacs.00:")
     )
-    return and_(marker_condition(payments), has_id, has_note, has_uetr)
+    return and_(marker_condition(payments), has_id, has_note, ~is_assignment, has_uetr)
 
 
 def rejection_reason_condition(payments: Table, reason: RejectReason) -> ColumnElement[bool]:

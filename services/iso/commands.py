@@ -20,6 +20,7 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.payment_details import parse_id
 from tallystick.network.proofs.uetr_ids import (
+    derive_attempt_id,
     derive_payment_id,
     ids_for_uetr,
     list_attempt_ids,
@@ -32,7 +33,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.compliance.restores.reopening import read_restored_ms
 from tallystick.services.compliance.screening.requests import list_gateway_accounts
 from tallystick.services.database.read_snapshot import Books
-from tallystick.services.database.tables.gateway import State
+from tallystick.services.database.tables.gateway import MESSAGES, State
 from tallystick.services.database.tables.interbank import HUB_CARDS
 from tallystick.services.database.upgrade_confirmation import require_confirmation
 from tallystick.services.iso.config import IsoConfig
@@ -51,15 +52,18 @@ from tallystick.services.iso.interbank.gateway_descriptor import (
 )
 from tallystick.services.iso.interbank.gateway_keys import GatewayKeys, add_key_pair
 from tallystick.services.iso.ledger_access import build_duplicate_check
-from tallystick.services.iso.messages.message_ids import derive_message_key
-from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
-from tallystick.services.iso.payment.transaction_claims import read_other_forms
+from tallystick.services.iso.messages.message_ids import derive_message_key, has_same_content
+from tallystick.services.iso.messages.transaction_ids import (
+    derive_transaction_uetr,
+    lacks_uetr,
+    remove_uetr_element,
+)
 from tallystick.services.iso.reports.payment_trace import PaymentTrace, load_traces
 from tallystick.services.iso.status.attempts import find_unpaid_objection, may_have_next_attempt
-from tallystick.services.iso.status.claims import build_claim, list_copy_ids
 from tallystick.services.iso.status.comparison import has_failed
-from tallystick.services.iso.status.lookups import Lookups, Unused, is_undecided
+from tallystick.services.iso.status.lookups import Lookups, Unused, is_settled_payment, is_undecided
 from tallystick.services.iso.status.markers import TransactionClaim
+from tallystick.services.iso.store.message_index import find_payments_with_uetr
 from tallystick.services.iso.store.message_numbers import get_row_number
 from tallystick.services.iso.store.message_store import (
     MessageRow,
@@ -247,19 +251,27 @@ class GatewayAdmin:
             message = next((message for _, message in decrypt_intact_rows(vault, [row])), None)
             if message is None or not (uetr := derive_transaction_uetr(message.content)):
                 return
-            others, is_indexed = await self.books.database.read(read_other_forms, vault, [message])
-        if not is_indexed:
+            read = self.books.database.read
+            others = await read(find_payments_with_uetr, vault, MESSAGES, [message])
+        if others is None:
             raise bad_field_error("the gateway is still indexing its messages; try again later")
-        first_ids: list[bytes] = [derive_payment_id(message.name, uetr)]
+        derived_id = derive_payment_id(message.name, uetr)
+        first_ids: set[bytes] = {derived_id}
         if lacks_uetr(message):
-            first_ids = list_copy_ids(message, (build_claim(other) for _, other in others))
+            first_ids = {
+                derive_attempt_id(key, 1)
+                for key, other in others.items()
+                if parse_uetr_id(key) and has_same_content(remove_uetr_element(other), message)
+            }
         ids = [id_ for first_id in first_ids for id_ in list_attempt_ids(first_id)]
-        await self._check_lost_attempts([*ids, TransactionClaim.derive_id(uetr)])
+        await self._check_lost_attempts([*ids, TransactionClaim.derive_id(derived_id)])
         stored = await self.books.database.read(find_messages, ids)
         # The gateway stops an unsigned form when it processes this message, unless that has ended.
         states = {State.SIGNED, State.RELEASED} if row.state is State.ENDED else {State.SIGNED}
         open_ids = {id_ for id_, other in stored.items() if other.state in states}
         for id_, lookup in (await self._look_up_ids(ids)).items():
+            if lacks_uetr(message) and is_settled_payment(lookup):
+                raise bad_field_error("the same payment has settled with a UETR; use --paid")
             if is_undecided(lookup) or (id_ in open_ids and isinstance(lookup, Unused)):
                 raise bad_field_error(
                     "cannot resolve the message as not paid, because another payment with its TxId "

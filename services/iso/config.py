@@ -143,9 +143,9 @@ class IsoConfig:
     banks_without_messages: tuple[str, ...] = ()
     """The names of the banks whose credits need no message. Their debtors are not screened."""
     payment_id: Literal["any", "uetr", "txid"] = "any"
-    """Whether every pacs.008 and pacs.009 has a UETR (`uetr`), or none has (`txid`). The other form
-    is refused. With `any`, each payment with a `TxId` costs one more transaction and block.
-    `uetr` is permanent once the gateway has used it.
+    """`uetr` refuses a pacs.008 or pacs.009 without a UETR, and is permanent once the gateway has
+    used it. With `any` or `txid`, a payment with both a UETR and a `TxId` costs one more
+    transaction and block.
     """
     structured_addresses: bool = False
     """Whether payments in both directions must have each town and country in its own field."""

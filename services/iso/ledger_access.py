@@ -8,7 +8,6 @@ from tallystick.services.iso.payment.amounts import resolve_ledger_amount
 from tallystick.services.iso.payment.approval_requests import PaymentApprovals
 from tallystick.services.iso.payment.customer_check import CustomerCheck
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
-from tallystick.services.iso.payment.declared_forms import DeclaredForms
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.file_claims import FileClaims
 from tallystick.services.iso.payment.former_accounts import FormerAccounts
@@ -16,11 +15,12 @@ from tallystick.services.iso.payment.instant_payments import InstantPayments
 from tallystick.services.iso.payment.ledger_components import Ledger
 from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.other_accounts import OtherAccounts
+from tallystick.services.iso.payment.other_forms import OtherForms
 from tallystick.services.iso.payment.payment_signer import PaymentSigner, longest_hold_ms
 from tallystick.services.iso.payment.pending_cancellation import PendingCanceller
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.returns import ReturnReserver
-from tallystick.services.iso.payment.transaction_claims import TransactionClaims
+from tallystick.services.iso.payment.uetr_requirement import UetrRequirement
 from tallystick.services.iso.payment.waiting_capacity import WaitingCapacity
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.screening.block_coverage import CoverageCheck
@@ -100,7 +100,7 @@ def build_ledger_components(
         wallet.account, books.database, duplicate_check, refusals, rules
     )
     duplicate_check.load_former_accounts = former_accounts.synchronize
-    forms = DeclaredForms(config.payment_id, duplicate_check, refusals, valid_for_ms)
+    requirement = UetrRequirement(config.payment_id == "uetr", wallet, books, refusals)
     return Ledger(
         wallet,
         duplicate_check,
@@ -121,7 +121,7 @@ def build_ledger_components(
         CustomerRestrictions(wallet, books, vault, reporter.bank),
         customers,
         approvals,
-        TransactionClaims(wallet, duplicate_check, refusals, books.database, vault, forms),
+        OtherForms(wallet, duplicate_check, refusals, books.database, vault, requirement),
         instant,
         WaitingCapacity(books, reporter.bank, wallet.account, wallet.now_ms),
     )

@@ -179,7 +179,9 @@ async def _assemble_gateway(
     books, bank, writer = reporter.books, reporter.bank, reporter.by
     database = books.database
     outbox = Outbox(database, unix_ms, config.folder if config.deliver_to == "folder" else None)
-    screening = await start_screening(database, vault, bank, config.bic, config.withdrawal_bic)
+    screening = await start_screening(
+        database, vault, bank, config.bic, config.withdrawal_bic, config.instant
+    )
     await (witness := RestoreWitness(database, vault, config.folder / ".witness")).start()
     ProcessMetrics(registry := CollectorRegistry())
     metrics, gate = GatewayMetrics(registry, database, unix_ms), screening.gate
@@ -306,9 +308,7 @@ def _build_worker(
     processor: PaymentProcessor,
 ) -> GatewayWorker:
     ledger = inquiries.ledger
-    attempts = PaymentAttempts(
-        ledger.before, ledger.refusals, database, vault, processor.statuses, ledger.transactions
-    )
+    attempts = PaymentAttempts(ledger.before, ledger.refusals, database, vault, processor.statuses)
     shared_account = ledger.wallet.account if _is_shared(database) else None
     parts = WorkerDependencies(
         database,
@@ -336,7 +336,7 @@ async def _start_intakes(
     ledger, database = inquiries.ledger, offers.database
     account = ledger.wallet.account if _is_shared(database) else None
     validator = FileValidator(processor.should_accept_early)
-    validator.file_checks.append(ledger.transactions.find_undeclared)
+    validator.file_checks.append(ledger.forms.find_missing_uetr)
     reporter = inquiries.reporter
     undelivered = UndeliveredReturns(reporter.books, offers.vault, reporter.bank, ledger.before)
     validator.file_checks.append(undelivered.find_refusal)

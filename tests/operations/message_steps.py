@@ -89,9 +89,13 @@ def send_sepa_payment(network: OperatedNetwork) -> Order:
     """Pay without a UETR, and send the payment again with one."""
     payer, payee = network.production.banks[:2]
     order = create_order(payer, payee, 3_014_00)
-    for keeps_uetr in (False, True):
-        text = convert_to_sepa(render_transfer(order), order, keeps_uetr)
-        assert submit_and_wait(payer, order, text).status == Status("ACSC")
+    text = convert_to_sepa(render_transfer(order), order)
+    assert submit_and_wait(payer, order, text).status == Status("ACSC")
+    list_refusals = partial(payer.hub.find_messages, "out", kind="admi.002")
+    earlier = list_refusals()
+    payer.hub.submit(convert_to_sepa(render_transfer(order), order, keeps_uetr=True))
+    (refusal,) = wait_until(lambda: [new for new in list_refusals() if new not in earlier])
+    assert refusal.find("RjctgPtyRsn") == "AM05"
     incoming = wait_for_related(payee, "received", "pacs.008", order)
     assert (incoming.uetr, incoming.find("TxId")) == ("", f"T{order.reference}")
     return order
@@ -100,7 +104,7 @@ def send_sepa_payment(network: OperatedNetwork) -> Order:
 def recall_and_return_sepa_payment(network: OperatedNetwork, order: Order) -> None:
     payer, payee = network.production.banks[:2]
     for text in (hub_messages.render_status_request(order), render_transfer(order)):
-        request = convert_to_sepa(text, order, keeps_uetr="<UETR>" in text)
+        request = convert_to_sepa(text, order)
         request = request.replace(f"<MsgId>{order.message_id}", "<MsgId>AGAIN")
         assert submit_and_wait(payer, order, request).status == Status("ACSC")
     recall = convert_to_sepa(hub_messages.render_recall(order), order)

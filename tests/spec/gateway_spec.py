@@ -14,22 +14,25 @@ from functools import cache
 from hashlib import blake2b
 from itertools import product
 from typing import NamedTuple
+from uuid import UUID
 
 from tallystick.network.iso20022.messages import Message, read
-from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids
+from tallystick.network.proofs.uetr_ids import (
+    derive_attempt_id,
+    derive_payment_id,
+    list_attempt_ids,
+)
 from tallystick.services.iso.messages.execution_dates import value_date
 from tallystick.services.iso.messages.message_ids import derive_message_key, has_same_content
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.messages.transaction_ids import (
-    convert_to_uetr,
     derive_transaction_uetr,
 )
 from tallystick.services.iso.payment.fingerprints import (
     compute_fingerprints,
     list_equivalent_fingerprints,
 )
-from tallystick.services.iso.status import attempts, claims, comparison, next_step
-from tallystick.services.iso.status.claims import Claimant, DeclaredFacts, MustClaim, Standing
+from tallystick.services.iso.status import attempts, comparison, next_step, other_form
 from tallystick.services.iso.status.comparison import Confirmation, Evidence, Rival
 from tallystick.services.iso.status.lookups import (
     Lookup,
@@ -40,7 +43,7 @@ from tallystick.services.iso.status.lookups import (
     Unavailable,
     Unused,
 )
-from tallystick.services.iso.status.markers import Claim, MissedDate, Refusal, TransactionClaim
+from tallystick.services.iso.status.markers import MissedDate, Refusal, TransactionClaim
 from tallystick.services.iso.status.next_step import (
     Action,
     Answer,
@@ -51,6 +54,7 @@ from tallystick.services.iso.status.next_step import (
     Signature,
     Step,
 )
+from tallystick.services.iso.status.other_form import WithoutUetr, WithUetr
 from tests.spec.search import search
 from tests.unit.network.iso20022.samples import DAY, UETR, sample_document
 
@@ -96,7 +100,7 @@ class Ids(NamedTuple):
     own: bytes
     derived: bytes
     claim: bytes
-    derived_uetr: str
+    second_attempt: bytes
 
 
 @cache
@@ -104,7 +108,8 @@ def derive_ids(order: Order) -> Ids:
     message = build_message(order)
     uetr = derive_transaction_uetr(message.content)
     derived_id = derive_payment_id(message.name, uetr)
-    return Ids(derive_message_key(message), derived_id, TransactionClaim.derive_id(uetr), uetr)
+    claim_id, second_id = TransactionClaim.derive_id(derived_id), derive_attempt_id(derived_id, 2)
+    return Ids(derive_message_key(message), derived_id, claim_id, second_id)
 
 
 class FakeVault(NamedTuple):
@@ -123,10 +128,14 @@ class Scenario:
     faults: frozenset[str]
     """Each occurs at most once: `restore`, `rotate`, `prune`, `forget` (prune blocks that the books
     lack), `fill` (the books get them after all), `hold`, `queue` (which may miss the value date),
-    and a new value of `payment_id`.
+    and `uetr` (the bank starts to require UETRs).
     """
     lost: Order | None = None
     """An order that was paid before a restore, and that the hub does not send again."""
+    legacy: tuple[str, int] | None = None
+    """What an earlier release did for the order with this index, before its store was lost: any of
+    `claim`, `paid` and `submitted`.
+    """
 
     @property
     def sends_messages(self) -> bool:
@@ -151,8 +160,6 @@ class Row(NamedTuple):
     signed: Transaction | None = None
     answer: Verdict | None = None
     is_resolved_as_paid: bool | None = None
-    form: str = "any"
-    """The value of `payment_id` when it was stored."""
 
 
 class Task(NamedTuple):
@@ -170,9 +177,9 @@ class World(NamedTuple):
     rows: tuple[Row, ...] = ()
     delivered: frozenset[tuple[bytes, Order]] = frozenset()
     vault: FakeVault = FakeVault(b"first")
-    forms: tuple[str, ...] = ("any",)
-    """Every value that `payment_id` has had."""
-    is_changing: bool = False
+    has_flag: bool = False
+    is_flag_new: bool = False
+    """Whether payments from before the flag may still be valid."""
     screened: frozenset[Order] = frozenset()
     hit: str = ""
     """The stored state of the listed creditor's hit. Only `refund_spec` screens."""
@@ -239,92 +246,52 @@ class Observer:
             id_ = step
         return id_
 
-    def gather_facts(self, row: Row) -> Facts | TransactionClaim | MissedDate | Refusal:
+    def gather_facts(self, row: Row) -> Facts | MissedDate | Refusal:
         """Return the facts about a message, or the marker that must be submitted first."""
         if isinstance(id_ := self.find_attempt(row), MissedDate):
             return id_
         message = build_message(row.order)
-        claim = None if row.signed else self._find_claim(row)
-        if row.id and row.is_resolved_as_paid is False and isinstance(claim, Claim | Verdict):
-            claim = self._stop_all_forms(row, claim)
-        if isinstance(claim, TransactionClaim | Refusal):
-            return claim
-        standing = claim if isinstance(claim, Verdict) else claims.classify_claim(claim, message)
         if row.id != id_:
             return Facts(
                 self._gather_evidence(row, message, id_, Rival.STORED),
                 holder=_classify_holder(self.world.find_holder(id_)),
                 is_later_attempt=id_ != derive_ids(row.order).own,
-                standing=standing,
             )
-        original = None
-        if standing in (Standing.COPY, Standing.POSSIBLE_COPY):
-            other_form = convert_to_uetr(message, claim.uetr)
-            original = self._gather_evidence(row, other_form, derive_message_key(other_form), None)
-            original = replace(original, is_copy=True)
-        rival = Rival.TRANSACTION_ID if standing is Standing.REUSED else None
+        obstacle = None if row.signed else self._find_form_obstacle(row)
+        if isinstance(obstacle, Refusal):
+            return obstacle
         signature = Signature.CURRENT if row.signed else Signature.NONE
-        return Facts(
-            self._gather_evidence(row, message, id_, rival),
-            signature,
-            standing=standing,
-            original=original,
-            may_bypass_claim=claims.may_bypass_claim(claim, message, self.world.forms),
-        )
+        return Facts(self._gather_evidence(row, message, id_, None), signature, obstacle=obstacle)
 
-    def _find_claim(self, row: Row) -> Claim | TransactionClaim | Verdict | None:
-        ids, form = derive_ids(row.order), self.world.forms[-1]
-        marker = self.look_up(ids.claim)
-        recorded = None if marker == Unused() else claims.read_claim(marker, ids.derived_uetr)
-        if not row.id:
-            return None if row.order.has_uetr else recorded
-        message, has_history = build_message(row.order), self.world.forms != ("any",)
-        rivals = self.world.list_other_forms(row.order)
-        if row.order.has_uetr and not has_history:
-            rivals = []
-        facts = DeclaredFacts(
-            form,
-            marker if has_history else Unused(),
-            self.look_up(row.id),
-            self.look_up(ids.derived),
-            bool(rivals),
-            self.world.is_changing,
-            row.form == "uetr",
-            row.form == form,
-        )
-        declared = facts if has_history else None
-        claim = claims.find_claim(message, declared, is_store_indexed=True)
-        if isinstance(claim, MustClaim):
-            claim = self._make_claim(row, rivals, declared, recorded)
-        return claims.verify_claim(claim, message, facts) if isinstance(claim, Claim) else claim
+    def _find_form_obstacle(self, row: Row) -> Verdict | Refusal | None:
+        obstacle = None
+        if self.look_up(row.id) == Unused():
+            obstacle = other_form.find_form_obstacle(self._gather_form_facts(row.order))
+        if row.is_resolved_as_paid is False and not isinstance(obstacle, Refusal):
+            return self._stop_other_form(row.order) or obstacle
+        return obstacle
 
-    def _stop_all_forms(self, row: Row, claim: Claim | Verdict) -> Claim | Verdict | Refusal:
-        message = build_message(row.order)
-        others = (build_message(other.order) for other in self.world.list_other_forms(row.order))
-        copy_ids = claims.list_copy_ids(message, [claim, *map(claims.build_claim, others)])
-        for first_id in derive_ids(row.order).derived, *copy_ids:
-            lookups = {id_: self.look_up(id_) for id_ in list_attempt_ids(first_id)}
-            claim = claims.apply_unpaid_resolution(claim, message, first_id, lookups)
-            if isinstance(claim, Refusal):
-                break
-        return claim
-
-    def _make_claim(
-        self,
-        row: Row,
-        rivals: list[Row],
-        declared: DeclaredFacts | None,
-        recorded: Claim | Verdict | None,
-    ) -> Claim | TransactionClaim | Verdict:
-        claimants = [
-            Claimant(
-                build_message(order), bool(signed), declared and self.look_up(derive_ids(order).own)
+    def _gather_form_facts(self, order: Order) -> WithUetr | WithoutUetr:
+        ids, world = derive_ids(order), self.world
+        derived, is_stored = self.look_up(ids.derived), bool(world.list_other_forms(order))
+        if order.has_uetr:
+            is_excluded = world.has_flag and not (world.is_flag_new or is_stored)
+            return WithUetr(
+                UETR, ids.derived, derived, self.look_up(ids.second_attempt), is_excluded
             )
-            for order, _, signed, *_ in (*rivals, row)
-        ]
-        if isinstance(claim := claims.choose_claim(claimants, self.world.forms[-1]), Verdict):
-            return claim
-        return recorded or TransactionClaim(derive_ids(row.order).derived_uetr, 1, claim)
+        flag = MarkerUse(b"") if world.has_flag else Unused()
+        stored_uetr = UETR if is_stored else None
+        return WithoutUetr(ids.derived, derived, self.look_up(ids.claim), flag, stored_uetr)
+
+    def _stop_other_form(self, order: Order) -> Verdict | Refusal | None:
+        ids = derive_ids(order)
+        derived = self.look_up(ids.derived)
+        uetr = other_form.find_named_uetr(ids.derived, derived, self.look_up(ids.claim))
+        named_id = derive_payment_id("pacs.008", uetr) if uetr and not order.has_uetr else None
+        if not (first_id := other_form.choose_form_to_stop(ids.derived, derived, named_id)):
+            return None
+        lookups = {id_: self.look_up(id_) for id_ in list_attempt_ids(first_id)}
+        return other_form.find_resolution_obstacle(first_id, lookups)
 
     def _gather_evidence(
         self, row: Row, message: Message, id_: bytes, rival: Rival | None
@@ -376,12 +343,26 @@ class GatewayModel:
         self._is_resend = cache(self._is_resend)
 
     def initial_state(self) -> State:
-        state = State(World(forms=(self.scenario.payment_id,)), self.scenario.faults)
-        if lost := self.scenario.lost:
-            id_ = derive_ids(lost).own
-            state = self._submit(state, self._sign(lost, id_, state.world.vault))
-            state = state._replace(world=state.world._replace(delivered=frozenset({(id_, lost)})))
+        state = State(World(has_flag=self.scenario.payment_id == "uetr"), self.scenario.faults)
+        if self.scenario.lost:
+            return self._add_lost_history(state, self.scenario.lost, "paid")
+        if self.scenario.legacy:
+            history, index = self.scenario.legacy
+            return self._add_lost_history(state, self.scenario.orders[index], history)
         return state
+
+    def _add_lost_history(self, state: State, order: Order, history: str) -> State:
+        ids = derive_ids(order)
+        if "claim" in history:
+            note = b"TxId" + (UUID(UETR).bytes if order.has_uetr else ids.derived[16:]) + bytes(12)
+            state = self._submit(state, Transaction(ids.claim, None, note))
+        if history == "claim":
+            return state
+        signed = self._sign(order, ids.own, state.world.vault)
+        state = state._replace(world=state.world._replace(delivered=frozenset({(ids.own, order)})))
+        if "paid" in history:
+            return self._submit(state, signed)
+        return state._replace(tasks=frozenset({Task("submit", argument=signed)}))
 
     def canonicalize(self, state: State) -> State:
         return state  # the instances have no names
@@ -474,7 +455,7 @@ class GatewayModel:
             if self._accepts(world, order):
                 id_ = derive_ids(order).own
                 key = None if world.find_holder(id_) else id_
-                row = Row(order, key, form=world.forms[-1])
+                row = Row(order, key)
                 yield ("send", order), state._replace(world=world._replace(rows=(*world.rows, row)))
         signed_ids = (row.id for row in world.rows if row.signed)
         is_quiet = not state.tasks and all(map(world.find_transaction, signed_ids))
@@ -486,10 +467,10 @@ class GatewayModel:
             before = state._replace(world=world._replace(ledger=world.ledger - {held}))
             for status in None, MISSED_DATE if "queue" in self.scenario.faults else DENIED:
                 yield ("end", status), self._submit(before, held._replace(status=status))
-        if world.is_changing and not state.tasks:
+        if world.is_flag_new and not state.tasks:
             yield (
                 "wait",
-                state._replace(world=_expire_signatures(world)._replace(is_changing=False)),
+                state._replace(world=_expire_signatures(world)._replace(is_flag_new=False)),
             )
 
     def _iter_progress(self, state: State) -> Iterator[tuple[object, State]]:
@@ -509,7 +490,7 @@ class GatewayModel:
         """Return whether the intake stores a message as a new one."""
         if any(self._is_resend(row.order, order) for row in world.rows):
             return False
-        if world.forms[-1] in ("any", claims.get_form(build_message(order))):
+        if order.has_uetr or not world.has_flag:
             return True
         ids = derive_ids(order)[:3]
         is_known = any(world.find_holder(id_) or world.find_transaction(id_) for id_ in ids)
@@ -519,7 +500,7 @@ class GatewayModel:
         return has_same_content(build_message(first), build_message(second))
 
     def _list_tasks(self, world: World, is_impeded: bool) -> set[Task]:
-        ids = {id_ for order in self.scenario.orders for id_ in derive_ids(order)[:3]}
+        ids = {id_ for order in self.scenario.orders for id_ in derive_ids(order)}
         open_rows, tasks = [row for row in world.rows if row.answer is None], set()
         for row, unavailable in product(open_rows, [PAYEE, *ids] if is_impeded else [b""]):
             observer = Observer(self.scenario, world, unavailable)
@@ -528,7 +509,7 @@ class GatewayModel:
                 continue
             id_ = observer.find_attempt(row)
             tasks.add(self._to_task(row, id_, next_step.decide_next_step(facts)))
-            if is_impeded:
+            if is_impeded and facts.obstacle is None:
                 step = next_step.decide_next_step(replace(facts, obstacle=UNKNOWN_PAYEE))
                 tasks.add(self._to_task(row, id_, step))
         return tasks - {None}
@@ -623,9 +604,8 @@ class GatewayModel:
                 if task.action == "submit" and task.argument.order:
                     idle = state._replace(tasks=state.tasks - {task})
                     yield self._submit(idle, task.argument._replace(status=HELD))
-        elif fault in ("any", "txid", "uetr"):
-            forms, is_changing = (*world.forms, fault), world.forms[-1] == "txid"
-            yield state._replace(world=world._replace(forms=forms, is_changing=is_changing))
+        elif fault == "uetr":
+            yield state._replace(world=world._replace(has_flag=True, is_flag_new=True))
         elif fault == "fill":
             if lost := {item for item in world.ledger if item.source == "validators"}:
                 filled = {item._replace(source="books") for item in lost}

@@ -7,7 +7,7 @@ import pytest
 
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.services.iso.messages import message_ids
-from tallystick.services.iso.status import claims, comparison, next_step
+from tallystick.services.iso.status import comparison, next_step, other_form
 from tallystick.services.iso.status.comparison import Confirmation, Evidence, Rival
 from tallystick.services.iso.status.lookups import (
     PaymentUse,
@@ -35,12 +35,13 @@ PAIRS = {
 ALL_FAULTS = "restore rotate prune forget"
 
 
-def build_model(pair: str, payment_id: str, proof: str, faults: str) -> GatewayModel:
+def build_model(pair: str, payment_id: str, proof: str, faults: str, legacy=None) -> GatewayModel:
     lost = WITH_UETR if pair == "copy-of-unpaid" else None
-    return GatewayModel(Scenario(PAIRS[pair], payment_id, proof, frozenset(faults.split()), lost))
+    faults = frozenset(faults.split())
+    return GatewayModel(Scenario(PAIRS[pair], payment_id, proof, faults, lost, legacy))
 
 
-def find_failure(*case: str) -> tuple[str, object]:
+def find_failure(*case) -> tuple[str, object]:
     return build_model(*case).find_failure()
 
 
@@ -48,17 +49,18 @@ def list_cases():
     """CI has every pair, `payment_id` and proof. The long run combines them with all faults."""
     yield "totals", "any", "both", "restore prune"
     yield "totals", "any", "marker", "forget fill"
-    yield "totals-txid", "txid", "marker", "restore forget"
+    yield "totals-txid", "any", "marker", "restore forget"
     yield "copy", "any", "marker", "restore"
     yield "copy", "any", "marker", "forget fill"
+    yield "copy", "any", "marker", "uetr"
     yield "copy", "uetr", "commitment", "restore"
     yield "reused-uetr", "uetr", "marker", "restore rotate"
     yield "reused-uetr", "uetr", "both", "restore prune"
     yield "other-amount", "uetr", "commitment", "restore"
     yield "reused-txid", "any", "commitment", "restore"
-    yield "reused-txid-with-uetr", "txid", "marker", "restore"
+    yield "reused-txid-with-uetr", "any", "marker", "restore"
     yield "copy-of-unpaid", "any", "both", ""
-    yield "copy-of-unpaid", "txid", "marker", ""
+    yield "copy-of-unpaid", "any", "marker", ""
     yield "copy-of-unpaid", "uetr", "none", ""
     yield "later-date", "uetr", "marker", "queue"
     for case in list_long_cases():
@@ -67,17 +69,15 @@ def list_cases():
 
 def list_long_cases():
     yield "later-date", "uetr", "marker", "queue forget"
-    for payment_id in "any", "txid", "uetr":
+    for payment_id in "any", "uetr":
         yield "copy", payment_id, "marker", "restore forget fill"
     for proof in "both", "none":
         yield "later-date", "uetr", proof, "queue restore"
         yield "reused-uetr", "uetr", proof, "hold restore"
         yield "copy", "any", proof, "hold restore"
-    for old, new in ("any", "txid"), ("any", "uetr"), ("txid", "any"), ("txid", "uetr"):
-        yield "copy", old, "marker", f"{new} restore"
+    yield "copy", "any", "marker", "uetr restore"
     for pair, proof in product(PAIRS, ("both", "commitment", "marker", "none")):
-        forms = {"uetr" if order.has_uetr else "txid" for order in PAIRS[pair]}
-        for payment_id in "any", *sorted(forms):
+        for payment_id in ["any", "uetr"] if any(o.has_uetr for o in PAIRS[pair]) else ["any"]:
             yield pair, payment_id, proof, ALL_FAULTS
 
 
@@ -86,6 +86,33 @@ def test_every_payment_is_paid_at_most_once_and_ends_with_a_true_status(
     pair, payment_id, proof, faults
 ):
     assert find_failure(pair, payment_id, proof, faults) == ("", None)
+
+
+@pytest.mark.parametrize("index", [0, 1], ids=["with UETR", "without"])
+@pytest.mark.parametrize("history", ["claim", "claim paid", "claim submitted"])
+@pytest.mark.parametrize(
+    ("payment_id", "faults"),
+    [("any", ""), pytest.param("any", "restore forget fill", marks=pytest.mark.long)],
+)
+def test_claim_of_an_earlier_release_still_decides(payment_id, faults, history, index):
+    assert find_failure("copy", payment_id, "marker", faults, (history, index)) == ("", None)
+
+
+@pytest.mark.parametrize(
+    ("payment_id", "proof", "faults", "legacy"),
+    [
+        ("any", "marker", "forget fill", ("paid", 1)),
+        ("any", "marker", "restore", ("submitted", 1)),
+        ("any", "commitment", "restore", ("paid", 0)),
+        ("uetr", "marker", "forget fill", ("paid", 0)),
+        ("uetr", "marker", "restore", ("claim paid", 1)),
+        ("uetr", "marker", "restore", ("claim submitted", 0)),
+    ],
+)
+def test_payment_of_an_earlier_release_is_not_paid_in_the_other_form(
+    payment_id, proof, faults, legacy
+):
+    assert find_failure("copy", payment_id, proof, faults, legacy) == ("", None)
 
 
 @pytest.mark.parametrize(
@@ -124,11 +151,6 @@ def ignore_lookup(patch, kind):
     patch.setattr(next_step, "decide_next_step", decide)
 
 
-def compare_copy_by_amount(patch):
-    changes = {"paid_fingerprint": None, "confirmation": Confirmation.GIVEN}
-    distort_evidence(patch, lambda evidence: evidence.is_copy, **changes)
-
-
 def compare_totals(patch):
     patch.setattr(message_ids, "list_equivalent_messages", lambda message: [message])
 
@@ -156,24 +178,40 @@ def ignore_resolution(patch):
     distort_evidence(patch, lambda _: True, is_resolved_as_paid=None)
 
 
-def trust_claim_after_change(patch):
-    patch.setattr(claims, "verify_claim", lambda claim, *_: claim)
+def distort_form_facts(patch, kind, **changes):
+    def find(facts):
+        return original(facts._replace(**changes) if isinstance(facts, kind) else facts)
+
+    original = other_form.find_form_obstacle
+    patch.setattr(other_form, "find_form_obstacle", find)
+
+
+def skip_marker(patch):
+    distort_form_facts(patch, other_form.WithUetr, is_excluded_by_flag=True)
+
+
+def ignore_derived_id(patch):
+    distort_form_facts(patch, other_form.WithUetr, derived=Unused(), is_excluded_by_flag=True)
+
+
+def ignore_second_attempt(patch):
+    distort_form_facts(patch, other_form.WithUetr, second_attempt=Unused())
+
+
+def ignore_old_claim(patch):
+    distort_form_facts(patch, other_form.WithoutUetr, old_claim=Unused())
+
+
+def ignore_flag(patch):
+    distort_form_facts(patch, other_form.WithoutUetr, flag=Unused())
 
 
 def leave_other_form_payable(patch):
-    patch.setattr(claims, "apply_unpaid_resolution", lambda claim, *_: claim)
-
-
-def ignore_stored_copies(patch):
-    patch.setattr(claims, "list_copy_ids", lambda *_: [])
+    patch.setattr(other_form, "choose_form_to_stop", lambda *_: None)
 
 
 def take_holder_for_paid(patch):
     distort_evidence(patch, lambda evidence: evidence.rival is Rival.STORED, rival=Rival.PAID)
-
-
-def trust_late_claim(patch):
-    patch.setattr(claims, "may_bypass_claim", lambda *_: False)
 
 
 def repeat_am05_to_status_request(patch):
@@ -182,10 +220,6 @@ def repeat_am05_to_status_request(patch):
 
 def reject_without_marker(patch):
     patch.setattr(next_step, "Refuse", Answer)
-
-
-def skip_claim(patch):
-    patch.setattr(claims, "find_claim", lambda *_, **__: None)
 
 
 def pay_after_failed_lookup(patch):
@@ -200,7 +234,6 @@ def pay_remembered_id(patch):
     ("plant", "case", "failures"),
     [
         # Release 0.5.0 has these bugs.
-        (compare_copy_by_amount, ("copy-of-unpaid", "any", "both", ""), ["false ACSC"]),
         (compare_totals, ("totals", "uetr", "commitment", ""), ["false AM05"]),
         (record_am05_for_unpaid_id, ("reused-uetr", "uetr", "both", "restore"), ["no end"]),
         (
@@ -209,16 +242,30 @@ def pay_remembered_id(patch):
             ["false ACSC"],
         ),
         (take_holder_for_paid, ("other-amount", "uetr", "commitment", "restore"), ["false AM05"]),
-        (trust_late_claim, ("copy-of-unpaid", "txid", "marker", ""), ["false AM05"]),
         (repeat_am05_to_status_request, ("other-amount", "uetr", "marker", ""), ["no end"]),
         (trust_missing_fingerprint, ("copy-of-unpaid", "uetr", "none", ""), ["false ACSC"]),
-        (trust_claim_after_change, ("copy", "txid", "marker", "any"), ["paid twice"]),
         # Each of these removes a safeguard.
         (ignore_resolution, ("copy-of-unpaid", "uetr", "none", ""), ["no end"]),
         (leave_other_form_payable, ("copy", "any", "marker", "forget fill"), ["false RJCT"]),
-        (ignore_stored_copies, ("copy", "any", "marker", "forget fill"), ["false RJCT"]),
+        (ignore_second_attempt, ("copy", "any", "marker", "forget fill"), ["false RJCT"]),
         (reject_without_marker, ("totals", "uetr", "marker", ""), ["false RJCT"]),
-        (skip_claim, ("copy", "any", "marker", ""), ["paid twice", "false RJCT"]),
+        (skip_marker, ("copy", "any", "marker", ""), ["paid twice", "false RJCT"]),
+        (
+            skip_marker,
+            ("copy", "any", "marker", "", ("submitted", 1)),
+            ["paid twice", "false RJCT"],
+        ),
+        (
+            ignore_derived_id,
+            ("copy", "uetr", "marker", "", ("paid", 1)),
+            ["paid twice", "false RJCT"],
+        ),
+        (
+            ignore_old_claim,
+            ("copy", "any", "marker", "", ("claim paid", 0)),
+            ["paid twice", "false RJCT"],
+        ),
+        (ignore_flag, ("copy", "any", "marker", "uetr restore"), ["paid twice", "false RJCT"]),
         (
             pay_after_failed_lookup,
             ("totals", "uetr", "marker", "restore prune"),

@@ -6,7 +6,7 @@ from uuid import UUID
 
 from msgspec.msgpack import encode
 
-from tallystick.services.iso.status.markers import Marker
+from tallystick.services.iso.status.markers import Marker, TransactionClaim
 from tests.vectors.independent_verifier import PUBLISHED
 from vectors.markers import DERIVED_UETR, UETR, list_example_markers
 
@@ -30,12 +30,8 @@ def test_markers_follow_specification():
         "missed_date": (hash_id("iso/missed-date", payment_id), b"missed-date:2027-01-04"),
         "recalled": (hash_id("iso/missed-date", payment_id), b"refused:DS02"),
         "fingerprint": (hash_id("iso/fingerprint", payment_id + until_ms), digest),
-        "txid_claim": (
-            hash_id("iso/txid-claim", f"{DERIVED_UETR} 1".encode()),
-            b"TxId" + uetr + digest[:12],
-        ),
+        "txid_assignment": (bytes(16) + UUID(DERIVED_UETR).bytes, b"refused:AM05" + uetr),
         "file_claim": (digest, b"pain.001" + bytes(8) + digest[:16]),
-        "declaration": (hash_id("iso/payment-id", number), change),
         "uetr_flag": (hash_id("iso/payment-id", b"uetr"), change),
         "former_account": (
             hash_id("iso/former-account", b"\1" * 20 + number),
@@ -48,3 +44,11 @@ def test_markers_follow_specification():
         name: {"id": id_.hex(), "note": note.ljust(32, b"\0").hex()}
         for name, (id_, note) in expected.items()
     }
+
+
+def test_claim_of_earlier_releases_is_still_read():
+    derived_id, uetr = bytes(16) + UUID(DERIVED_UETR).bytes, UUID(UETR).bytes
+    claim_id = hash_id("iso/txid-claim", f"{DERIVED_UETR} 1".encode())
+    assert TransactionClaim.derive_id(derived_id) == claim_id
+    assert TransactionClaim.decode_uetr(b"TxId" + uetr + bytes(12), derived_id) == UETR
+    assert TransactionClaim.decode_uetr(b"TxId" + derived_id[16:] + bytes(12), derived_id) is None

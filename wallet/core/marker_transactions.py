@@ -17,6 +17,11 @@ from tallystick.wallet.core.tx_builder import Terms, build_envelope
 
 REJECTION_PREFIX: Final = b"refused:"
 """The start of the note of a marker that records a rejection. The reason code follows."""
+UETR_ASSIGNMENT_NOTES: Final = (
+    b"refused:AM05".ljust(31, b"\0") + b"\1",
+    b"refused:AM05".ljust(32, b"\xff"),
+)
+"""The first and the last note in which a UETR follows the reason code. See `is_uetr_assignment`."""
 FORMER_ACCOUNT_PREFIX: Final = b"paid-before:"
 """The start of the note of a marker that records a gateway's former account, which follows."""
 _FORMER_ACCOUNT_ID: Final = Tag(b"tallystick/iso/former-account")
@@ -27,11 +32,20 @@ def derive_former_account_id(owner: AccountId, number: int) -> PaymentId:
     return PaymentId(_FORMER_ACCOUNT_ID.hash(owner + number.to_bytes(4)))
 
 
+def is_uetr_assignment(note: bytes) -> bool:
+    """Return whether a marker assigns a `TxId` to a UETR. It uses up the id that the payment would
+    have without that UETR, and rejects no payment.
+    """
+    return UETR_ASSIGNMENT_NOTES[0] <= note <= UETR_ASSIGNMENT_NOTES[1]
+
+
 def parse_rejection_code(id_: bytes, note: bytes | None) -> str | None:
     """Return the ISO 20022 reason code with which a marker rejects the payment that has its id, or
     None if it rejects none. The id of every gateway payment is derived from a UETR.
     """
     if note is None or not note.startswith(REJECTION_PREFIX) or parse_uetr_id(id_) is None:
+        return None
+    if is_uetr_assignment(note):
         return None
     return note.removeprefix(REJECTION_PREFIX)[:4].rstrip(b"\0").decode(errors="replace") or None
 

@@ -33,7 +33,7 @@ def build_inquiry_handler(
     def create_finder() -> PaymentFinder:
         """Each finder batches its own reads, so that no recall waits for status requests."""
         reads = SharedReads(books.database, vault, statuses, ledger, processor)
-        return PaymentFinder(reads, ledger.transactions.forms)
+        return PaymentFinder(reads, ledger.forms)
 
     received = ReceivedStatuses(vault, bank, writer.agent)
     finder = create_finder()

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from datetime import date
 from typing import Final, NamedTuple
 
-from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Original
 from tallystick.network.proofs.uetr_ids import (
     MESSAGE_TYPES,
@@ -23,24 +22,22 @@ from tallystick.services.iso.messages.payment_status import (
     PENDING,
     RECALLED,
     REJECTED,
+    SETTLED,
     Verdict,
 )
 from tallystick.services.iso.messages.transaction_ids import (
     derive_transaction_uetr,
     get_ledger_uetr,
 )
-from tallystick.services.iso.payment.declared_forms import DeclaredForms
+from tallystick.services.iso.payment.other_forms import OtherForms
 from tallystick.services.iso.status.attempts import find_dated_status
-from tallystick.services.iso.status.claims import Standing, classify_claim
 from tallystick.services.iso.status.comparison import (
-    RivalClaim,
-    compare_message,
     defers_to_id,
     find_inquiry_status,
     get_id_status,
 )
-from tallystick.services.iso.status.lookups import Remembered, Unused
-from tallystick.services.iso.status.markers import Claim, MissedDate
+from tallystick.services.iso.status.lookups import MarkerUse, Remembered, Unused
+from tallystick.services.iso.status.markers import MissedDate
 from tallystick.services.iso.store import message_store
 
 _NOT_ON_LEDGER: Final = Verdict(PENDING, None, "The payment has not reached the ledger yet.")
@@ -77,14 +74,19 @@ class PaymentFinder:
     """Looks up payments by UETR or `TxId`, in the gateway's database and on the ledger."""
 
     reads: SharedReads
-    forms: DeclaredForms
+    forms: OtherForms
 
     async def find(self, original: Original) -> FoundPayment | None:
         """Return the latest attempt of the payment that a message refers to.
 
         A restore may have lost an undecided hit with its message, so such a rejection is withheld.
         """
-        payment = await self._find_claimed(original)
+        payment = await self._find_paid_form(original)
+        row = (payment.row or payment.duplicate) if payment else None
+        if row and row.is_resolved_as_paid is False and row.state is State.ENDED:
+            message = await self.reads.messages.get(row)
+            if message and (status := await self.forms.stop(message)) and not status.is_final:
+                return FoundPayment(b"", _OUTCOME_UNKNOWN, None, "PDCR")
         if payment and payment.row and defers_to_id(payment.verdict):
             correction = await self.reads.correct_duplicate(payment.row)
             return payment._replace(verdict=correction or payment.verdict)
@@ -96,45 +98,63 @@ class PaymentFinder:
                 return payment._replace(verdict=verdict, recall_status="PDCR")
         return payment
 
-    async def _find_claimed(self, original: Original) -> FoundPayment | None:
-        """Return the payment that has claimed the `TxId`. A stored message makes its claim first,
-        so that a recall never cancels a copy in place of its original.
-        """
+    async def _find_paid_form(self, original: Original) -> FoundPayment | None:
+        """Return the payment in the form that has its `TxId`, with or without a UETR."""
         uetr, derived_uetr = get_ledger_uetr(original), derive_transaction_uetr(original)
         payment = await self._find_by_uetr(original, uetr)
-        message: Message | None = None
-        claim: Claim | Verdict | None = None
-        if payment and payment.row and not payment.row.signed:
-            message = await self.reads.messages.get(payment.row)
-        if payment and payment.row and message:
-            derived_uetr = derive_transaction_uetr(message.content)
-            claim = await self.reads.own_claims.get(payment.row)
-        elif derived_uetr and not (payment and _is_conclusive(payment, uetr == derived_uetr)):
-            claim = await self.reads.claims.get(derived_uetr)
-            if claim is None and payment is None:  # a payment in a declared form has no claim
-                if uetr != derived_uetr and {"txid", ""}.intersection(self.forms.history):
-                    return await self._find_by_uetr(original, derived_uetr)
-                if uetr == derived_uetr and {"uetr", ""}.intersection(self.forms.history):
-                    return FoundPayment(b"", _UETR_NEEDED, None, "RJCR")
-        if isinstance(claim, Verdict):
-            return FoundPayment(b"", _OUTCOME_UNKNOWN, None, "PDCR")
-        standing = message and classify_claim(claim, message)
-        if claim is None or standing is Standing.OWNER or derived_uetr not in (uetr, claim.uetr):
-            return payment
         row = payment.row if payment else None
-        if claim.uetr != derived_uetr:  # later payments with other UETRs may share the TxId
-            text = f"This TxId was first used with the UETR {claim.uetr}. Give the payment's UETR."
-            return FoundPayment(b"", Verdict(PENDING, None, text), None, "RJCR", row)
-        if uetr != claim.uetr:
-            if standing in (Standing.REUSED, Standing.POSSIBLE_COPY):
-                verdict = compare_message(RivalClaim(claim)).verdict
-                return FoundPayment(b"", verdict, None, "RJCR", row)
-            return await self._find_by_uetr(original, claim.uetr)
-        if payment and message:  # after a restore, a different message may have the payment's key
-            lookup = (await self.reads.ledger_ids.get_many([payment.key]))[payment.key]
-            if not isinstance(lookup, Unused):
-                return FoundPayment(payment.key, get_id_status(lookup), None, duplicate=payment.row)
+        if row and not row.signed and (message := await self.reads.messages.get(row)):
+            derived_uetr = derive_transaction_uetr(message.content)
+            if derived_uetr and (copy := await self._check_open_message(row)):
+                return copy
+        if derived_uetr is None:
+            return payment
+        if uetr == derived_uetr:
+            return await self._find_without_uetr(original, uetr, payment)
+        if payment is None or await self._is_old_copy(payment):
+            other = await self._find_by_uetr(original, derived_uetr)
+            if other and other.row and not other.row.signed:
+                other = await self._check_open_message(other.row) or other
+            if other and not defers_to_id(other.verdict):
+                other = await self._find_without_uetr(original, derived_uetr, other)
+                return other if other and other.recall_status != "RJCR" else payment
         return payment
+
+    async def _check_open_message(self, row: message_store.MessageRow) -> FoundPayment | None:
+        """Return the answer for an unsigned message that may be a copy in the other form.
+
+        The worker may not have checked it yet, and a recall must not cancel it in place of its
+        original.
+        """
+        if row.state is State.ENDED or not (obstacle := await self.reads.form_obstacles.get(row)):
+            return None
+        if defers_to_id(obstacle):
+            return FoundPayment(b"", obstacle, None, "RJCR", row)
+        return None if obstacle.is_final else FoundPayment(b"", _OUTCOME_UNKNOWN, None, "PDCR")
+
+    async def _find_without_uetr(
+        self, original: Original, derived_uetr: str, payment: FoundPayment | None
+    ) -> FoundPayment | None:
+        """Return the payment with a derived id, unless its `TxId` belongs to a UETR."""
+        if payment and _has_reached_ledger(payment):
+            return payment
+        id_ = payment.key if payment else derive_payment_id(_get_type(original), derived_uetr)
+        uetr = await self.reads.named_uetrs.get(derive_attempt_id(id_, 1))
+        if isinstance(uetr, Verdict):
+            return FoundPayment(b"", _OUTCOME_UNKNOWN, None, "PDCR")
+        if uetr:  # later payments with other UETRs may share the TxId
+            text = f"This TxId was first used with the UETR {uetr}. Give the payment's UETR."
+            row = payment.row if payment else None
+            return FoundPayment(b"", Verdict(PENDING, None, text), None, "RJCR", row)
+        if payment is None and self.forms.requirement.flag:
+            return FoundPayment(b"", _UETR_NEEDED, None, "RJCR")
+        return payment
+
+    async def _is_old_copy(self, payment: FoundPayment) -> bool:
+        """Return whether a release up to 0.6.0 has stored the other form's ACSC for a message."""
+        if payment.row is None or payment.row.signed or payment.verdict.status != SETTLED:
+            return False
+        return isinstance(await self.reads.ledger_ids.get(payment.key), Unused | MarkerUse)
 
     async def _find_by_uetr(self, original: Original, uetr: str) -> FoundPayment | None:
         """Return the latest attempt of the payment with this UETR.
@@ -222,11 +242,13 @@ class PaymentFinder:
         return FoundPayment(row.key, verdict, row)
 
 
-def _is_conclusive(payment: FoundPayment, has_derived_id: bool) -> bool:
-    """Return whether a payment whose message is not read has its status whatever the claim says.
-
-    A marker on the id without a UETR does not show that the form with a UETR is unpaid.
-    """
-    if has_derived_id and payment.verdict.is_from_marker:
+def _has_reached_ledger(payment: FoundPayment) -> bool:
+    """Return whether a payment without a UETR has its status whatever became of the other form."""
+    verdict = payment.verdict
+    if verdict.is_from_marker or defers_to_id(verdict):
         return False
-    return payment.row is not None or payment.verdict.is_final
+    return payment.row.signed is not None if payment.row else verdict.is_final
+
+
+def _get_type(original: Original) -> str:
+    return "pacs.009" if (original.message_name or "").startswith("pacs.009") else "pacs.008"

@@ -101,6 +101,6 @@ class RefundStatuses:
 
 
 def _is_resolved_duplicate(payment: FoundPayment) -> bool:
-    """Return whether an operator has decided about a message whose `TxId` another has claimed."""
+    """Return whether an operator has decided about a message whose `TxId` another has used."""
     row = payment.duplicate
     return not payment.key and row is not None and row.is_resolved_as_paid is not None

@@ -27,7 +27,6 @@ from tallystick.services.iso.payment.payment_attempts import needs_attempt_assig
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
 from tallystick.services.iso.status.lookups import MarkerUse, Unused
-from tallystick.services.iso.status.markers import Claim
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import SharedLookup
 from tallystick.services.iso.store.message_store import MessageRow
@@ -57,8 +56,8 @@ class SharedReads:
         self.messages = SharedLookup(self._decrypt_messages, CALLS_MAX)
         self.searches = SharedLookup(self._search_payments, CALLS_MAX)
         self.ledger_ids = SharedLookup(ledger.before.look_up, CALLS_MAX)
-        self.claims = SharedLookup(processor.transaction_claims.find_claims, CALLS_MAX)
-        self.own_claims = SharedLookup(self._make_claims, CALLS_MAX)
+        self.named_uetrs = SharedLookup(ledger.forms.find_named_uetrs, CALLS_MAX)
+        self.form_obstacles = SharedLookup(self._find_form_obstacles, CALLS_MAX)
         self.final_statuses = SharedLookup(self._check_final_statuses, CALLS_MAX)
         self.current_statuses = SharedLookup(self._fetch_current_statuses, CALLS_MAX)
         self.unassigned = SharedLookup(self._find_unassigned_messages, CALLS_MAX)
@@ -98,12 +97,14 @@ class SharedReads:
             }
         )
 
-    async def _make_claims(
+    async def _find_form_obstacles(
         self, rows: Sequence[MessageRow]
-    ) -> dict[MessageRow, Claim | Verdict | None]:
+    ) -> dict[MessageRow, Verdict | None]:
         messages = await self._decrypt_messages(sorted(rows, key=lambda row: row.number))
-        claims = await self._processor.transaction_claims.claim(list(messages.items()))
-        return {row: claims.get(row.number) for row in rows}
+        payments, forms = list(messages.items()), self._ledger.forms
+        lookups = await self._processor.statuses.look_up(payments, forms.list_ids(payments))
+        obstacles = await forms.find_obstacles(payments, lookups)
+        return {row: obstacles.get(row.number) for row in rows}
 
     async def _check_final_statuses(self, rows: Sequence[MessageRow]) -> dict[MessageRow, Verdict]:
         statuses = await self._stored_statuses.check(rows)

@@ -41,7 +41,6 @@ from tallystick.services.iso.payment.ledger_status import Candidate
 from tallystick.services.iso.payment.payment_lookup import may_bank_have_paid
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
-from tallystick.services.iso.payment.step_plan import plan_steps
 from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.status.comparison import (
     Evidence,
@@ -133,7 +132,7 @@ class StoredStatuses:
         return await _apply_refund_rule(self.processor.refunds, statuses, responses)
 
     async def correct_duplicate(self, payment: PaymentWithRow, lookup: Lookup) -> Verdict | None:
-        """Return a rejection if a message that no claim contests has an AM05 without a payment."""
+        """Return a rejection if a message has an AM05 without a payment."""
         row, message = payment
         account = self.ledger.wallet.account
         try:
@@ -143,7 +142,7 @@ class StoredStatuses:
         except Refused:  # the books are not ready
             return None
         uses = OtherUses(
-            # A payment with a UETR may have made no claim, and a signed message skips the claims.
+            # A payment with a UETR may have left no marker, and a signed one may predate them.
             may_have_unclaimed_form=lacks_uetr(message) or row.signed is not None,
             derived=await self._look_up_derived_id(message),
             may_bank_have_paid=may_be_paid,
@@ -174,30 +173,34 @@ class StoredStatuses:
             else:
                 verdicts[row.number] = await self._fetch_displaced_status(row, message, reported)
         lookups = await self._look_up(holders, stored)
-        differing, unsigned = [], []
+        differing = []
         for row, message in holders:
             lookup, reported = lookups[row.key], stored.get(row.number)
             match, verdict = compare_message(Evidence(lookup, reported=reported))
-            if isinstance(lookup, Unused):
+            is_unpaid = isinstance(lookup, Unused | MarkerUse) and not row.signed
+            if is_unpaid and (status := await self._confirm_old_copy(message, reported)):
+                verdicts[row.number] = status
+            elif isinstance(lookup, Unused):
                 verdicts[row.number] = NOT_CONFIRMED
-                if not row.signed:
-                    unsigned.append((row, message))
             elif match is Match.SAME and reported and reported.status == verdict.status:
                 verdicts[row.number] = verdict
             elif isinstance(lookup, Unknown):
                 verdicts[row.number] = LEDGER_UNAVAILABLE
             else:
                 differing.append((row, message))
-                if isinstance(lookup, MarkerUse) and not row.signed:
-                    unsigned.append((row, message))
-        verdicts |= await self.processor.resolve_used_id_statuses(differing, lookups)
-        # A copy that adds or drops the UETR has the status of its original.
-        claims = await self.ledger.transactions.claim(unsigned)
-        facts = await self.processor.statuses.gather_facts(unsigned, lookups, claims, stored)
-        claimed = [item for item in unsigned if not facts[item[0].number].is_free_of_claims]
-        for number, verdict in plan_steps(claimed, facts).answers.items():
-            verdicts[number] = verdict if verdict.is_final else LEDGER_UNAVAILABLE
-        return verdicts
+        return verdicts | await self.processor.resolve_used_id_statuses(differing, lookups)
+
+    async def _confirm_old_copy(self, message: Message, reported: Verdict | None) -> Verdict | None:
+        """Return the status of a message that only added or dropped the UETR, if release 0.6.0 or
+        earlier has stored its original's ACSC for it.
+        """
+        if reported is None or reported.status != SETTLED:
+            return None
+        if (id_ := await self.ledger.forms.find_other_id(message)) is None:
+            return None
+        lookup = (await self.ledger.before.look_up([id_]))[id_]
+        verdict = compare_message(Evidence(lookup, reported=reported)).verdict
+        return verdict if verdict.status == SETTLED else None
 
     async def _fetch_displaced_status(
         self, row: MessageRow, message: Message, reported: Verdict | None

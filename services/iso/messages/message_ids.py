@@ -140,7 +140,7 @@ def _derive_key(name: str, sender: str, message_id: str, order: int) -> bytes:
 
 
 def deduplication_hash(message: Message) -> bytes:
-    """Return a content hash for keys, claims and fingerprints. Compare with `has_same_content`.
+    """Return a content hash for keys and fingerprints. Compare with `has_same_content`.
 
     A payment's message id and creation time are ignored. Many systems regenerate them for each
     attempt, and would pay again if they received RJCT. A query's `BizMsgIdr` is included, because

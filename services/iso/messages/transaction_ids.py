@@ -1,7 +1,7 @@
 """Derives a UETR for an interbank payment that has none, as is usual in SEPA.
 
 It takes the place of the UETR in the ledger id, and is never written into the message. See
-`status.claims` for resends that add or drop a UETR.
+`status.other_form` for resends that add or drop a UETR.
 """
 
 import re
@@ -63,19 +63,6 @@ def get_ledger_uetr(payment: CustomerTransfer | BankTransfer | Original) -> str:
     return payment.ids.uetr or derive_transaction_uetr(payment) or ""
 
 
-def remove_uetr_element(document: bytes) -> bytes:
-    """Return a canonical payment message without its UETR."""
-    return _UETR_ELEMENT.sub(b"", document, count=1)
-
-
-def convert_to_uetr(message: Message, uetr: str) -> Message:
-    """Return the form of a payment with a `TxId` whose ledger id has this UETR."""
-    content = message.content
-    if not isinstance(content, CustomerTransfer | BankTransfer):
-        return message
-    document = remove_uetr_element(message.canonical)
-    stated_uetr = None if uetr == derive_transaction_uetr(content) else uetr
-    if stated_uetr:
-        document = document.replace(b"</TxId>", f"</TxId><UETR>{uetr}</UETR>".encode(), 1)
-    ids = replace(content.ids, uetr=stated_uetr)
-    return replace(message, content=replace(content, ids=ids), canonical=document)
+def remove_uetr_element(message: Message) -> Message:
+    """Return a payment message whose canonical document lacks the UETR, to compare two forms."""
+    return replace(message, canonical=_UETR_ELEMENT.sub(b"", message.canonical, count=1))

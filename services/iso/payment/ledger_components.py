@@ -9,10 +9,10 @@ from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.file_claims import FileClaims
 from tallystick.services.iso.payment.instant_payments import InstantPayments
 from tallystick.services.iso.payment.network_rules import NetworkRules
+from tallystick.services.iso.payment.other_forms import OtherForms
 from tallystick.services.iso.payment.payment_signer import PaymentSigner
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.returns import ReturnReserver
-from tallystick.services.iso.payment.transaction_claims import TransactionClaims
 from tallystick.services.iso.payment.waiting_capacity import WaitingCapacity
 from tallystick.wallet.client import Wallet
 
@@ -31,6 +31,6 @@ class Ledger:
     restrictions: CustomerRestrictions
     customers: CustomerCheck
     approvals: PaymentApprovals
-    transactions: TransactionClaims
+    forms: OtherForms
     instant: InstantPayments
     capacity: WaitingCapacity

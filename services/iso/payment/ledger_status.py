@@ -5,7 +5,7 @@ same UETR. `status.comparison` decides which.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -22,7 +22,6 @@ from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tallystick.services.iso.interbank import bounds
 from tallystick.services.iso.messages.message_ids import (
-    derive_message_key,
     get_uetr,
     has_same_content,
     list_message_keys,
@@ -33,13 +32,13 @@ from tallystick.services.iso.messages.payment_status import (
     UNKNOWN_CURRENCY,
     Verdict,
 )
-from tallystick.services.iso.messages.transaction_ids import convert_to_uetr
 from tallystick.services.iso.payment.amounts import resolve_ledger_amount
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.fingerprints import (
     add_paid_fingerprints,
     list_equivalent_fingerprints,
 )
+from tallystick.services.iso.payment.message_delivery import MessageDelivery
 from tallystick.services.iso.payment.payment_routes import (
     PaymentWithRow,
     Route,
@@ -48,7 +47,6 @@ from tallystick.services.iso.payment.payment_routes import (
 )
 from tallystick.services.iso.payment.payment_signer import SigningTerms
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
-from tallystick.services.iso.status.claims import Standing, classify_claim, may_bypass_claim
 from tallystick.services.iso.status.comparison import (
     Confirmation,
     Evidence,
@@ -66,7 +64,7 @@ from tallystick.services.iso.status.lookups import (
     Unused,
     is_settled_payment,
 )
-from tallystick.services.iso.status.markers import Claim, Refusal
+from tallystick.services.iso.status.markers import Refusal
 from tallystick.services.iso.status.next_step import Facts, Signature
 from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.personal_data.vault import Vault
@@ -98,13 +96,13 @@ class LedgerStatus:
         routing: Routing,
         vault: Vault,
         bank: int,
-        deliver: Callable[[int, Sequence[RoutedPayment]], Awaitable[Sequence[object]]],
+        delivery: MessageDelivery,
     ) -> None:
         self._wallet = wallet
         self._duplicate_check = duplicate_check
         self._database = database
         self._routing = routing
-        self.vault, self._bank, self._deliver = vault, bank, deliver
+        self.vault, self._bank, self._delivery = vault, bank, delivery
 
     async def look_up(
         self, payments: Sequence[PaymentWithRow], other_ids: Iterable[bytes] = ()
@@ -146,40 +144,19 @@ class LedgerStatus:
         self, payments: Sequence[PaymentWithRow], lookups: Lookups
     ) -> StatusesByMessage:
         """Return the status that the lookup of its id gives each payment."""
-        facts = await self.gather_facts(payments, lookups, {})
+        facts = await self.gather_facts(payments, lookups)
         return {number: compare_message(item.evidence).verdict for number, item in facts.items()}
 
     async def gather_facts(
-        self,
-        payments: Sequence[PaymentWithRow],
-        lookups: Lookups,
-        claims: Mapping[int, Claim | Verdict],
-        reported: Mapping[int, Verdict] = {},
-        declared_forms: Sequence[str] = (),
+        self, payments: Sequence[PaymentWithRow], lookups: Lookups
     ) -> dict[int, Facts]:
         """Return, by message number, the facts about messages that are stored under their ids."""
-        standings: dict[int, Standing | Verdict] = {}
-        candidates, copies = [], []
-        for row, message in payments:
-            claim = claims.get(row.number)
-            standing = claim if isinstance(claim, Verdict) else classify_claim(claim, message)
-            standings[row.number] = standing
-            rival = Rival.TRANSACTION_ID if standing is Standing.REUSED else None
-            evidence = Evidence(lookups[row.key], reported=reported.get(row.number), rival=rival)
-            candidates.append(Candidate(row, message, row.key, evidence))
-            if isinstance(claim, Claim) and standing in (Standing.COPY, Standing.POSSIBLE_COPY):
-                copies.append((row, convert_to_uetr(message, claim.uetr)))
-        own = await self.gather_evidence(candidates)
-        originals = await self._gather_original_evidence(copies, reported)
+        evidence = await self.gather_evidence(
+            [Candidate(row, item, row.key, Evidence(lookups[row.key])) for row, item in payments]
+        )
         return {
-            row.number: Facts(
-                own[row.number],
-                self._classify_signature(row),
-                standing=standings[row.number],
-                original=originals.get(row.number),
-                may_bypass_claim=may_bypass_claim(claims.get(row.number), message, declared_forms),
-            )
-            for row, message in payments
+            row.number: Facts(evidence[row.number], self._classify_signature(row))
+            for row, _ in payments
         }
 
     async def gather_evidence(self, candidates: Sequence[Candidate]) -> dict[int, Evidence]:
@@ -202,17 +179,6 @@ class LedgerStatus:
             if (is_paid := row.is_resolved_as_paid) is not None:
                 evidence[row.number] = replace(evidence[row.number], is_resolved_as_paid=is_paid)
         return evidence
-
-    async def _gather_original_evidence(
-        self, originals: Sequence[PaymentWithRow], reported: Mapping[int, Verdict]
-    ) -> dict[int, Evidence]:
-        ids = [derive_message_key(message) for _, message in originals]
-        lookups = await self._duplicate_check.look_up(ids) if ids else {}
-        candidates = []
-        for (row, message), id_ in zip(originals, ids, strict=True):
-            evidence = Evidence(lookups[id_], reported=reported.get(row.number), is_copy=True)
-            candidates.append(Candidate(row, message, id_, evidence))
-        return await self.gather_evidence(candidates)
 
     async def _add_stored_evidence(self, candidates: Sequence[Candidate]) -> dict[int, Evidence]:
         """Add for which message, if any, the store has each id's transaction or its ACSC."""
@@ -297,7 +263,7 @@ class LedgerStatus:
                 counts[payment.row.key] += 1
                 batches[payment.route.bank, counts[payment.row.key]].append(payment)
         for (bank, _), sent in batches.items():
-            for payment, reply in zip(sent, await self._deliver(bank, sent), strict=True):
+            for payment, reply in zip(sent, await self._delivery.deliver(bank, sent), strict=True):
                 if isinstance(reply, interbank_store.Row) and reply.root == payment.root:
                     results.append((replace(payment, evidence=reply), Confirmation.GIVEN))
                 elif isinstance(reply, DeliveryFailure) and not reply.is_final:

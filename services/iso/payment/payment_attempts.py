@@ -29,21 +29,18 @@ from tallystick.services.iso.messages.message_ids import (
     list_message_keys,
 )
 from tallystick.services.iso.messages.payment_status import Verdict
-from tallystick.services.iso.messages.transaction_ids import lacks_uetr
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.ledger_status import Candidate, LedgerStatus
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.step_plan import StepPlan, plan_steps
-from tallystick.services.iso.payment.transaction_claims import TransactionClaims
 from tallystick.services.iso.status.attempts import (
     confirm_rejection,
     find_earliest_attempt,
     follow_attempt,
 )
-from tallystick.services.iso.status.claims import Standing, classify_claim
 from tallystick.services.iso.status.comparison import Evidence, Rival, get_id_status
-from tallystick.services.iso.status.lookups import Foreign, Lookup, Unavailable, Unused
+from tallystick.services.iso.status.lookups import Foreign, Lookup, Unavailable
 from tallystick.services.iso.status.markers import MissedDate
 from tallystick.services.iso.status.next_step import Action, Facts, Holder
 from tallystick.services.iso.store import message_store
@@ -92,7 +89,6 @@ class PaymentAttempts:
     _database: Database
     _vault: Vault
     _statuses: LedgerStatus
-    _claims: TransactionClaims
 
     async def assign(
         self, payments: Sequence[PaymentWithRow], rejections: StatusesByMessage
@@ -155,23 +151,13 @@ class PaymentAttempts:
         blocked = await self._database.read(find_blocked_numbers, numbers)
         facts = {}
         for row, message in payments:
-            id_, holder, _ = attempt = attempts[row.number]
+            id_, holder, _ = attempts[row.number]
             facts[row.number] = Facts(
                 evidence[row.number],
                 holder=_classify_holder(holder, blocked),
                 is_later_attempt=id_ != derive_message_key(message),
-                standing=await self._fetch_standing(message, attempt),
             )
         return plan_steps(payments, facts)
-
-    async def _fetch_standing(self, message: Message, attempt: Attempt) -> Standing | Verdict:
-        """Return the standing of a message whose `TxId` an answered, unpaid holder must share."""
-        is_answered = attempt.holder is not None and attempt.holder.state is State.ENDED
-        is_unpaid = isinstance(attempt.lookup, Unused) and attempt.id == derive_message_key(message)
-        if not (is_answered and is_unpaid and lacks_uetr(message)):
-            return Standing.UNRELATED
-        (claim,) = (await self._claims.find_claims([get_uetr(message) or ""])).values()
-        return claim if isinstance(claim, Verdict) else classify_claim(claim, message)
 
     async def _record_refusals(
         self, refusals: Sequence[tuple[PaymentWithRow, Verdict]], attempts: Mapping[int, Attempt]

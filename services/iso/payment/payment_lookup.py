@@ -182,6 +182,14 @@ def may_bank_have_paid(snapshot: ReadSnapshot, bank: int, account: bytes, id_: b
     return snapshot.connection.scalar(query.limit(1)) is not None
 
 
+def has_account_paid(snapshot: ReadSnapshot, account: bytes) -> bool:
+    """Return whether an account may have submitted any payment or marker."""
+    payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts.c
+    payer = select(accounts.number).where(accounts.account == account).scalar_subquery()
+    query = select(payments.position).where(payments.payer == payer).limit(1)
+    return bool(snapshot.gaps) or snapshot.connection.scalar(query) is not None
+
+
 def find_accompanying_note(
     snapshot: ReadSnapshot, account: bytes, id_: bytes, prefixes: Collection[bytes]
 ) -> bytes | None:

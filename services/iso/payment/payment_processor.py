@@ -16,7 +16,6 @@ from contextlib import aclosing, suppress
 from dataclasses import replace
 from datetime import tzinfo
 from functools import partial
-from typing import Protocol
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.header_writer import RespondingBank
@@ -24,9 +23,8 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Return
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.database.store.approvals import StoredApproval
 from tallystick.services.database.store.customer_payments import add_customer_payments
-from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundPayment, SendResults
+from tallystick.services.iso.delivery.sender import DeliveryFailure, SendResults
 from tallystick.services.iso.messages.bank_codes import is_same_bank
 from tallystick.services.iso.messages.invalid_payments import build_invalid_status
 from tallystick.services.iso.messages.payment_status import (
@@ -52,6 +50,8 @@ from tallystick.services.iso.payment.early_payments import should_accept_early
 from tallystick.services.iso.payment.ledger_components import Ledger
 from tallystick.services.iso.payment.ledger_status import LedgerStatus, ResolvedPayment
 from tallystick.services.iso.payment.lost_records import LostRecords
+from tallystick.services.iso.payment.message_delivery import MessageDelivery, PaymentMessageSender
+from tallystick.services.iso.payment.payment_batch import PaymentBatch, PaymentState
 from tallystick.services.iso.payment.payment_records import store_signed
 from tallystick.services.iso.payment.payment_routes import (
     PaymentWithRow,
@@ -65,8 +65,6 @@ from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.payment.returns import may_omit_message
 from tallystick.services.iso.payment.routed_payment import (
     RoutedPayment,
-    build_interbank_messages,
-    verify_evidence,
 )
 from tallystick.services.iso.payment.step_plan import (
     Obstructed,
@@ -78,22 +76,13 @@ from tallystick.services.iso.payment.waiting_capacity import POSTPONED
 from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.screening.screener import MessageScreening
 from tallystick.services.iso.status.comparison import get_id_status
-from tallystick.services.iso.status.lookups import Lookup, Lookups, Unused
-from tallystick.services.iso.status.markers import Claim
+from tallystick.services.iso.status.lookups import Lookups, MarkerUse, PaymentUse, Unused
 from tallystick.services.iso.status.next_step import Action
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import Row
 from tallystick.services.iso.store.withheld_rejections import record_refusals
 from tallystick.services.sql.connections import Database
 from tallystick.wallet.keys.external import run_batch_signing
-
-
-class PaymentMessageSender(Protocol):
-    """Sends payment messages to other banks' gateways. See `InterbankSender.send_payments`."""
-
-    async def hand_over(
-        self, bank: int, payments: Sequence[OutboundPayment]
-    ) -> list[Row | DeliveryFailure]: ...
 
 
 class PaymentProcessor:
@@ -122,11 +111,11 @@ class PaymentProcessor:
         """
         self._ledger = ledger
         self._wallet = ledger.wallet
-        self.transaction_claims = ledger.transactions
         self._database = database
-        vault = ledger.transactions.vault
+        vault = ledger.forms.vault
+        self.delivery = MessageDelivery(sender, ledger.wallet.account, writer, zone, vault)
         self.statuses = LedgerStatus(
-            ledger.wallet, ledger.before, database, routing, vault, bank, self._deliver_messages
+            ledger.wallet, ledger.before, database, routing, vault, bank, self.delivery
         )
         self._submitter = PaymentSubmitter(
             ledger.wallet,
@@ -140,12 +129,9 @@ class PaymentProcessor:
         )
         self._approval_stage = ApprovalStage(ledger.approvals, ledger.signing, vault)
         self._value_dates = ValueDates(ledger.rules, ledger.refusals, zone)
-        self._sender = sender
         self._own_bank = bank
         self._writer = writer
-        self._zone = zone
         self._screening = screening
-        screening.is_instant = ledger.instant.has_deadline
         self.refunds = refunds
         self._lost = LostRecords(ledger.wallet, self.statuses, ledger.customers, screening)
 
@@ -157,21 +143,14 @@ class PaymentProcessor:
 
         The caller must pass a payment again later unless it has received a final status for it.
         """
-        # Deadlines count from before the lookup, so the ledger still reserves any id used since.
         lookup_ms = self._wallet.now_ms()
         payments = [await self._ledger.signing.apply_schedule(item, lookup_ms) for item in payments]
-        never_signed = [(row, message) for row, message in payments if row.signed is None]
-        # Only reads overlap with the claims: a message that loses its claim must have no effect.
-        (lookups, claims), approvals, routes = await asyncio.gather(
-            self._check_ids(payments, never_signed),
-            self._ledger.approvals.load([row.key for row, _ in payments]),
-            self._route_in_advance(never_signed),
-        )
+        batch = await self._look_up_batch(payments, lookup_ms)
+        approvals = batch.approvals
         digests = {
             row.number: approvals[row.key].digest for row, _ in payments if row.key in approvals
         }
-        steps = self._advance_payments(payments, lookups, claims, approvals, routes, lookup_ms)
-        async with aclosing(steps) as reports:
+        async with aclosing(self._advance_payments(batch)) as reports:
             async for verdicts in reports:
                 await self._ledger.approvals.close(
                     {
@@ -183,11 +162,18 @@ class PaymentProcessor:
                 self._ledger.instant.count(payments, verdicts, self._wallet.now_ms())
                 yield await self.refunds.screen_rejected(payments, verdicts)
 
-    async def _check_ids(
-        self, payments: Sequence[PaymentWithRow], unsigned: Sequence[PaymentWithRow]
-    ) -> tuple[dict[bytes, Lookup], dict[int, Claim | Verdict]]:
-        lookups = await self.statuses.look_up(payments, self.transaction_claims.list_ids(unsigned))
-        return lookups, await self.transaction_claims.claim(unsigned, lookups)
+    async def _look_up_batch(
+        self, payments: Sequence[PaymentWithRow], lookup_ms: int
+    ) -> PaymentBatch:
+        unsigned = [(row, message) for row, message in payments if row.signed is None]
+        lookups, approvals, routes = await asyncio.gather(
+            self.statuses.look_up(payments, self._ledger.forms.list_ids(unsigned)),
+            self._ledger.approvals.load([row.key for row, _ in payments]),
+            self._route_in_advance(unsigned),
+        )
+        batch = PaymentBatch(lookup_ms, lookups, approvals, routes)
+        batch.add(payments)
+        return batch
 
     async def _route_in_advance(
         self, payments: Sequence[PaymentWithRow]
@@ -198,53 +184,99 @@ class PaymentProcessor:
         return {}
 
     async def _advance_payments(
-        self,
-        payments: Sequence[PaymentWithRow],
-        lookups: dict[bytes, Lookup],
-        claims: Mapping[int, Claim | Verdict],
-        approvals: Mapping[bytes, StoredApproval],
-        routes: Mapping[int, ResolvedPayment],
-        lookup_ms: int,
+        self, batch: PaymentBatch
     ) -> AsyncGenerator[StatusesByMessage, None]:
-        forms = self.transaction_claims.forms.history
-        facts = await self.statuses.gather_facts(payments, lookups, claims, declared_forms=forms)
-        on_ledger = [payment for payment in payments if facts[payment[0].number].is_on_ledger]
-        if revoked := await self._value_dates.revoke_for_withdrawn_dates(
-            on_ledger, lookups, lookup_ms
-        ):
-            lookups |= revoked
-            facts |= await self.statuses.gather_facts(on_ledger, lookups, claims)
+        """Take each payment through its states (`payment_batch`), and yield the statuses."""
+        answers = await self._decide_steps(batch)
+        if await self._discard_outdated_signatures(batch):
+            answers |= await self._decide_steps(batch)
+        if answers:
+            yield answers
+        await self._claim_files(batch)
+        by_bank = await self._route_batch(batch)
+        if postponed := await self._postpone_excess(batch, by_bank):
+            yield postponed
+        async with aclosing(self._execute_payments(batch, by_bank)) as reports:
+            async for verdicts in reports:
+                yield verdicts
+
+    async def _decide_steps(self, batch: PaymentBatch) -> StatusesByMessage:
+        """Give each `LOOKED_UP` payment its next state, and return the statuses of the answered."""
+        payments = batch.select(PaymentState.LOOKED_UP)
+        unsigned = [(row, message) for row, message in payments if row.signed is None]
+        obstacles = await self._ledger.forms.find_obstacles(unsigned, batch.lookups)
+        batch.lookups |= await self._value_dates.revoke_for_withdrawn_dates(
+            _select_on_ledger(payments, batch.lookups), batch.lookups, batch.lookup_ms
+        )
+        facts = await self.statuses.gather_facts(payments, batch.lookups)
         for row, _ in payments:
-            if approval := approvals.get(row.key):
-                obstacle = status_for_approval(approval, lookup_ms)
+            obstacle = obstacles.get(row.number)
+            if obstacle is None and (approval := batch.approvals.get(row.key)):
+                obstacle = status_for_approval(approval, batch.lookup_ms)
+            if obstacle is not None:
                 facts[row.number] = replace(facts[row.number], obstacle=obstacle)
         plan = plan_steps(payments, facts)
-        unsigned, signed = plan.actions[Action.PAY], plan.actions[Action.SUBMIT]
-        for row, message in plan.actions[Action.SIGN_AGAIN]:
+        answered = [payment for payment in payments if payment[0].number in plan.answers]
+        batch.move(answered, PaymentState.ANSWERED)
+        batch.move(plan.actions[Action.PAY], PaymentState.PAYABLE)
+        batch.move(plan.actions[Action.SUBMIT], PaymentState.SIGNED)
+        batch.move(plan.actions[Action.SIGN_AGAIN], PaymentState.OUTDATED)
+        batch.stop(plan.refusals)
+        on_ledger = _select_on_ledger(answered, batch.lookups)
+        return plan.answers | await self._annotate_statuses(on_ledger, plan.answers)
+
+    async def _discard_outdated_signatures(self, batch: PaymentBatch) -> bool:
+        """Move `OUTDATED` payments back to `LOOKED_UP`, and return whether there were any."""
+        outdated = batch.select(PaymentState.OUTDATED)
+        for row, message in outdated:
+            discard = message_store.discard_signed_transaction
             await self._database.write_durably(
-                message_store.discard_signed_transaction, row.number, row.signed or b"", lookup_ms
+                discard, row.number, row.signed or b"", batch.lookup_ms
             )
-            unsigned.append((replace(row, signed=None), message))
-        if plan.answers:
-            answered = [item for item in payments if facts[item[0].number].has_own_outcome]
-            answered = [item for item in answered if item[0].number in plan.answers]
-            yield plan.answers | await self._annotate_statuses(answered, plan.answers)
+            batch.move([(replace(row, signed=None), message)], PaymentState.LOOKED_UP)
+        return bool(outdated)
+
+    async def _claim_files(self, batch: PaymentBatch) -> None:
+        """Stop the `PAYABLE` orders that repeat an earlier file."""
+        unsigned = batch.select(PaymentState.PAYABLE)
         blocked = await self._ledger.claims.claim_msg_ids(unsigned)
-        stopped = [
-            (item, blocked[item[0].number]) for item in unsigned if item[0].number in blocked
-        ]
-        unsigned = [payment for payment in unsigned if payment[0].number not in blocked]
-        routed, refusals = await self._route_payments(unsigned, routes, lookup_ms)
-        by_bank = await self._approval_stage.apply(routed, approvals, refusals)
-        if postponed := await self._ledger.capacity.remove_postponed_payments(by_bank.values()):
-            yield dict.fromkeys(postponed, POSTPONED)
+        batch.stop(
+            [(item, blocked[item[0].number]) for item in unsigned if item[0].number in blocked]
+        )
+
+    async def _route_batch(self, batch: PaymentBatch) -> Mapping[int, list[RoutedPayment]]:
+        """Route or stop each `PAYABLE` payment, and return the routed ones by the payee's bank."""
+        unsigned = batch.select(PaymentState.PAYABLE)
+        routed, refusals = await self._route_payments(unsigned, batch.routes, batch.lookup_ms)
+        by_bank = await self._approval_stage.apply(routed, batch.approvals, refusals)
+        batch.stop(refusals)
+        batch.move(batch.select(PaymentState.PAYABLE), PaymentState.ROUTED)
+        return by_bank
+
+    async def _postpone_excess(
+        self, batch: PaymentBatch, by_bank: Mapping[int, list[RoutedPayment]]
+    ) -> StatusesByMessage:
+        """Answer the `ROUTED` payments beyond the ledger's caps, and drop them from `by_bank`."""
+        numbers = await self._ledger.capacity.remove_postponed_payments(by_bank.values())
+        postponed = dict.fromkeys(numbers, POSTPONED)
+        routed = batch.select(PaymentState.ROUTED)
+        batch.move((item for item in routed if item[0].number in postponed), PaymentState.ANSWERED)
+        return postponed
+
+    async def _execute_payments(
+        self, batch: PaymentBatch, by_bank: Mapping[int, Sequence[RoutedPayment]]
+    ) -> AsyncGenerator[StatusesByMessage, None]:
+        """Pay the `ROUTED`, refuse the `STOPPED` and resubmit the `SIGNED`, concurrently."""
+        payments, signed = batch.select(*PaymentState), batch.select(PaymentState.SIGNED)
         reports = asyncio.Queue[StatusesByMessage | None]()
         report = reports.put_nowait
         answers = AnswerCollector(self._list_answer_sources(by_bank), self._wallet.now_ms)
-        jobs = [answers.run(partial(self._sign_and_submit, lookup_ms, report))]
-        jobs.append(self._report_unpaid([*stopped, *refusals, *plan.refusals], lookup_ms, report))
-        jobs.append(self._ledger.instant.submit(self._submitter, signed, report))
-        jobs.append(self._lost.recover(on_ledger, lookups))
+        jobs = [
+            answers.run(partial(self._sign_and_submit, batch.lookup_ms, report)),
+            self._report_unpaid(batch.obstructed, batch.lookup_ms, report),
+            self._ledger.instant.submit(self._submitter, signed, report),
+            self._lost.recover(_select_on_ledger(payments, batch.lookups), batch.lookups),
+        ]
         task = asyncio.create_task(run_concurrently(jobs))
         task.add_done_callback(lambda _: reports.put_nowait(None))
         try:
@@ -397,7 +429,7 @@ class PaymentProcessor:
         results: SendResults = {}
         unsent = [payment for payment in ready if not payment.approval]
         if bank != self._own_bank and unsent:
-            deliveries = await self._deliver_messages(bank, unsent)
+            deliveries = await self.delivery.deliver(bank, unsent)
             results = dict(zip((item.row.key for item in unsent), deliveries, strict=True))
         yield Answers(ready, results, list(stopped))
 
@@ -460,32 +492,15 @@ class PaymentProcessor:
         else:
             report({payment.row.number: POSTPONED for payment in unplaced})
 
-    async def _deliver_messages(
-        self, bank: int, routed: Sequence[RoutedPayment]
-    ) -> list[Row | DeliveryFailure]:
-        """Send the payments' ISO 20022 messages to the payee's bank. For each, return the evidence
-        or why delivery failed.
-        """
-        messages: Sequence[Message | DeliveryFailure] = [payment.message for payment in routed]
-        if any(payment.message.order for payment in routed):
-            messages = await asyncio.to_thread(
-                build_interbank_messages, routed, self._writer, self._zone
-            )
-        outbound = [
-            payment.to_outbound(self._wallet.account, message)
-            for payment, message in zip(routed, messages, strict=True)
-            if isinstance(message, Message)
-        ]
-        verify = partial(verify_evidence, self.statuses.vault)
-        results = map(verify, outbound, await self._sender.hand_over(bank, outbound))
-        return [
-            result if isinstance(result, DeliveryFailure) else next(results) for result in messages
-        ]
-
     async def _record_refusals(self, failed: Sequence[RoutedPayment], results: SendResults) -> None:
         names = {int(bank.id): bank.name for bank in self._wallet.banks}
         if refusals := list_open_refusals(failed, results, self._writer.agent, names):
             await self._database.write(record_refusals, refusals)
+
+
+def _select_on_ledger(payments: Sequence[PaymentWithRow], lookups: Lookups) -> list[PaymentWithRow]:
+    """Return the payments whose ids a known transaction has."""
+    return [item for item in payments if isinstance(lookups[item[0].key], MarkerUse | PaymentUse)]
 
 
 def _is_instructing_agent(message: Message, writer: RespondingBank) -> bool:

@@ -44,6 +44,7 @@ from tallystick.services.iso.screening.eea_instant import mark_eea_instant
 from tallystick.services.iso.screening.listed_debtors import ListedDebtors
 from tallystick.services.iso.screening.named_parties import extract_parties, names_both_customers
 from tallystick.services.iso.screening.returned_parties import read_delivered_parties
+from tallystick.services.iso.store.instant_rows import has_instant_deadline
 from tallystick.services.iso.store.message_store import MessageRow
 from tallystick.services.iso.store.original_payments import read_original_subjects
 from tallystick.services.iso.store.stored_messages import (
@@ -74,6 +75,7 @@ class MessageScreening:
         now_ms: Callable[[], int],
         bic: str = "",
         withdrawal_bic: str = "",
+        pays_instantly: bool = False,
     ) -> None:
         self.gate = DeliveryGate(vault, bank, bic, withdrawal_bic)
         self.debtors = ListedDebtors(database, vault, bank)
@@ -81,7 +83,11 @@ class MessageScreening:
         self._vault = vault
         self._bank, self._bic = bank, bic
         self._now_ms = now_ms
-        self.is_instant: Callable[[MessageRow, Message], bool] = lambda _row, _message: False
+        self._pays_instantly = pays_instantly
+
+    def is_instant(self, row: MessageRow, message: Message) -> bool:
+        """Return whether an outgoing message is paid as an instant payment."""
+        return has_instant_deadline(row, message, self._pays_instantly)
 
     async def report_unpaid(self, payer: bytes, ids: Collection[bytes]) -> None:
         """Put these failed payments into the cases of their hits, unless they are there."""
@@ -261,9 +267,16 @@ def _list_request_keys(payer: bytes, rows: Sequence[MessageRow]) -> list[bytes]:
 
 
 async def start_screening(
-    database: Database, vault: Vault, bank: int, bic: str = "", withdrawal_bic: str = ""
+    database: Database,
+    vault: Vault,
+    bank: int,
+    bic: str = "",
+    withdrawal_bic: str = "",
+    pays_instantly: bool = False,
 ) -> MessageScreening:
     """Return a gateway's screening, which knows whether stored hits may stop a debtor."""
-    screening = MessageScreening(database, vault, bank, unix_ms, bic, withdrawal_bic)
+    screening = MessageScreening(
+        database, vault, bank, unix_ms, bic, withdrawal_bic, pays_instantly
+    )
     await database.read(screening.debtors.detect_earlier_hits)
     return screening

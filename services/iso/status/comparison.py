@@ -31,7 +31,7 @@ from tallystick.services.iso.status.lookups import (
     Unused,
     get_note,
 )
-from tallystick.services.iso.status.markers import Claim, Refusal
+from tallystick.services.iso.status.markers import Refusal
 
 SECRET_ID_BYTES: Final = 16
 """The length of the first half of a fingerprint, which does not depend on the message's content."""
@@ -53,7 +53,7 @@ class Rival(Enum):
     PAID = auto()
     """The store also shows that the id's payment was made for it."""
     TRANSACTION_ID = auto()
-    """It has claimed the `TxId`."""
+    """It has no UETR, and has used the id that is derived from the `TxId`."""
     FILE = auto()
     """Its file has claimed the `MsgId`."""
     PAYEE_BANK = auto()
@@ -75,8 +75,8 @@ class LostRecord(Enum):
 
     ATTEMPT = auto()
     """The attempt at which the message was rejected. It may have been paid as the next one."""
-    CLAIM = auto()
-    """The claim on its `TxId`. It may have been paid with or without a UETR."""
+    OTHER_FORM = auto()
+    """What became of its `TxId`. It may have been paid with or without a UETR."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,8 +89,6 @@ class Evidence:
     reported: Verdict | None = None
     """The final status that the store has for the message."""
     rival: Rival | None = None
-    is_copy: bool = False
-    """Whether the id is that of the message's other form, with or without a UETR."""
     amount: Amount | None = None
     """The message's amount. None differs from every amount: the ledger cannot pay the message."""
     payee: bytes | None = None
@@ -109,13 +107,6 @@ class Evidence:
 
 
 @dataclass(frozen=True, slots=True)
-class RivalClaim:
-    """A claim that assigns a message's `TxId` to another id, and does not have its content."""
-
-    claim: Claim
-
-
-@dataclass(frozen=True, slots=True)
 class Referral:
     """What is known about the payment to which an AM05 has referred a status request."""
 
@@ -128,7 +119,7 @@ class OtherUses(NamedTuple):
     """Where else a message may have been paid, if the gateway's account has refused its id."""
 
     may_have_unclaimed_form: bool
-    """Whether it may have been paid in a form that no claim reveals."""
+    """Whether it may have been paid in a form that no marker reveals."""
     derived: Lookup
     """The lookup of the id that it has without its UETR."""
     may_bank_have_paid: bool
@@ -151,8 +142,8 @@ _REUSED_UETR: Final = _build_duplicate_status(
     "again. Request its status with a pacs.028."
 )
 _REUSED_TRANSACTION_ID: Final = _build_duplicate_status(
-    "An earlier message with this TxId had different content, or added or lacked the UETR. It may "
-    "have settled. Do not pay again. Request its status with a pacs.028."
+    "An earlier message had this TxId in the other form, with or without a UETR, and may have "
+    "settled. Do not pay again. Request its status with a pacs.028 that has only the TxId."
 )
 DATE_NOT_LATER: Final = _build_duplicate_status(
     "An earlier message with this UETR missed its value date. A new attempt needs a later value "
@@ -171,7 +162,7 @@ _DUPLICATE_STATUSES: Final[dict[Rival | LostRecord | None, Verdict]] = {
         "again."
     ),
     LostRecord.ATTEMPT: _REUSED_UETR,
-    LostRecord.CLAIM: _REUSED_TRANSACTION_ID,
+    LostRecord.OTHER_FORM: _REUSED_TRANSACTION_ID,
 }
 NEITHER_PAID: Final = gateway_rejection_status(
     "NARR",
@@ -182,20 +173,7 @@ RESOLVED_AS_UNPAID: Final = gateway_rejection_status(
     "MS03", "An operator has found that the payment was not made. Its id cannot be used again."
 )
 """The lost reason may have been a sanctions hit, so this has the same code."""
-ORIGINAL_LOST: Final = Verdict(
-    PENDING,
-    None,
-    "Do not pay again: this TxId was used without a UETR. Resend that message.",
-    is_waiting=True,
-    is_unverifiable=True,
-)
 _NOT_ON_LEDGER: Final = Verdict(PENDING, None, "The payment has not reached the ledger yet.")
-_ORIGINAL_NOT_PAID: Final = Verdict(
-    PENDING,
-    None,
-    "This payment was first received with or without a UETR, unlike this message, and has not "
-    "reached the ledger. If it has no status, resend it as it was first sent.",
-)
 _UNCONFIRMED: Final = Verdict(
     PENDING,
     None,
@@ -219,22 +197,14 @@ _AWAITS_RESOLUTION: Final = Verdict(
 )
 
 
-def compare_message(evidence: Evidence | RivalClaim | Referral) -> Comparison:
+def compare_message(evidence: Evidence | Referral) -> Comparison:
     """Return whether the transaction in the evidence stands for a message, and its status."""
-    match evidence:
-        case Evidence():
-            comparison = _apply_resolution(evidence, _compare_with_lookup(evidence))
-            if _is_paid_under_other_id(evidence, comparison.verdict):
-                return Comparison(Match.DIFFERENT, _DUPLICATE_STATUSES[evidence.lost_record])
-            return comparison
-        case RivalClaim(claim):
-            if not claim.content_hash:
-                return Comparison(Match.UNPROVEN, ORIGINAL_LOST)
-            return Comparison(Match.DIFFERENT, _DUPLICATE_STATUSES[Rival.TRANSACTION_ID])
-        case Referral():
-            return _follow_referral(evidence)
-        case _:
-            assert_never(evidence)
+    if isinstance(evidence, Referral):
+        return _follow_referral(evidence)
+    comparison = _apply_resolution(evidence, _compare_with_lookup(evidence))
+    if _is_paid_under_other_id(evidence, comparison.verdict):
+        return Comparison(Match.DIFFERENT, _DUPLICATE_STATUSES[evidence.lost_record])
+    return comparison
 
 
 def _apply_resolution(evidence: Evidence, comparison: Comparison) -> Comparison:
@@ -275,8 +245,7 @@ def _compare_with_lookup(evidence: Evidence) -> Comparison:
         case Unused():
             if evidence.rival:
                 return _conclude_different(evidence)
-            verdict = _ORIGINAL_NOT_PAID if evidence.is_copy else _NOT_ON_LEDGER
-            return Comparison(Match.UNPROVEN, verdict)
+            return Comparison(Match.UNPROVEN, _NOT_ON_LEDGER)
         case Unavailable() | Foreign():
             return Comparison(Match.UNPROVEN, Verdict(PENDING, None, lookup.reason))
         case Remembered():
@@ -286,6 +255,12 @@ def _compare_with_lookup(evidence: Evidence) -> Comparison:
             verdict = Verdict(PENDING, None, lookup.reason, is_unverifiable=True)
             return Comparison(Match.UNPROVEN, verdict)
         case MarkerUse():
+            if uetr := Refusal.decode_uetr(lookup.note):
+                text = (
+                    f"This TxId was sent with the UETR {uetr}, and may have settled. Do not pay "
+                    "again. Request the status of that UETR with a pacs.028."
+                )
+                return Comparison(Match.DIFFERENT, _build_duplicate_status(text))
             if (code := Refusal.decode_note(lookup.note)) is None:
                 return _conclude_different(evidence)
             rejection = lookup.rejection or recorded_rejection_status(code)
@@ -382,9 +357,6 @@ def _compare_with_settlement(
         return same
     if evidence.is_ordered_return and evidence.rival is None:
         return same
-    is_claimed = evidence.rival is Rival.TRANSACTION_ID
-    if is_claimed and evidence.confirmation is not Confirmation.OUTSTANDING:
-        return different
     if evidence.confirmation is not Confirmation.IMPOSSIBLE:  # a refusal is no proof either
         return Comparison(Match.UNPROVEN, _UNCONFIRMED)
     return Comparison(Match.UNPROVEN, _UNVERIFIABLE)
@@ -393,13 +365,10 @@ def _compare_with_settlement(
 def _compare_with_rejection(
     evidence: Evidence, rejection: Verdict, has_same_amount: bool
 ) -> Comparison:
-    """A rejection is true for every message with the id, but only one of them may be refunded.
-
-    A copy gets AM05, because its original may have been paid again with a new UETR.
-    """
+    """A rejection is true for every message with the id, but only one of them may be refunded."""
     if evidence.rival is Rival.STORED and rejection.has_missed_date:
         return Comparison(Match.DIFFERENT, DATE_NOT_LATER)
-    if evidence.rival or evidence.is_copy or not has_same_amount:
+    if evidence.rival or not has_same_amount:
         return _conclude_different(evidence)
     return Comparison(Match.SAME, rejection)
 
@@ -421,5 +390,4 @@ def _has_same_amount(evidence: Evidence, payment: PaymentUse) -> bool:
 
 
 def _conclude_different(evidence: Evidence) -> Comparison:
-    rival = Rival.TRANSACTION_ID if evidence.is_copy else evidence.rival
-    return Comparison(Match.DIFFERENT, _DUPLICATE_STATUSES[rival])
+    return Comparison(Match.DIFFERENT, _DUPLICATE_STATUSES[evidence.rival])

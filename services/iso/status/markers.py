@@ -8,7 +8,7 @@ name its kind, so a reader decodes it as the kind whose id it has looked up.
 from dataclasses import dataclass
 from datetime import date
 from struct import Struct
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, TypeAlias
 from uuid import UUID
 
 from tallystick.network.proofs.uetr_ids import derive_claim_id
@@ -18,6 +18,7 @@ from tallystick.wallet.core.marker_transactions import (
     FORMER_ACCOUNT_PREFIX,
     REJECTION_PREFIX,
     derive_former_account_id,
+    is_uetr_assignment,
 )
 from tallystick.wallet.core.refund_ids import refund_id
 
@@ -26,11 +27,13 @@ NOTE_BYTES: Final = 32
 _MISSED_DATE_ID: Final = Tag(b"tallystick/iso/missed-date")
 _FINGERPRINT_ID: Final = Tag(b"tallystick/iso/fingerprint")
 _CLAIM_ID: Final = Tag(b"tallystick/iso/txid-claim")
-_DECLARATION_ID: Final = Tag(b"tallystick/iso/payment-id")
+_FLAG_ID: Final = Tag(b"tallystick/iso/payment-id")
 _MISSED_DATE_PREFIX: Final = b"missed-date:"
 _CLAIM_PREFIX: Final = b"TxId"
 _FILE_PREFIX: Final = b"pain.001".ljust(16, b"\0")
-_DECLARATION: Final = Struct(">16sQQ")
+_FLAG: Final = Struct(">16sQQ")
+_UETR_FIELD: Final = slice(12, 28)
+"""Where a refusal has its UETR, after the prefix and a reason code of four letters."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,10 +42,17 @@ class Refusal:
 
     id: bytes
     code: str
+    uetr: str | None = None
+    """For an id that is derived from a `TxId`, the UETR under which that `TxId` is paid instead."""
 
     @property
     def note(self) -> bytes:
-        return _pad_note(REJECTION_PREFIX + self.code.encode())
+        uetr = UUID(self.uetr).bytes if self.uetr else b""
+        return _pad_note(REJECTION_PREFIX + self.code.encode() + uetr)
+
+    @staticmethod
+    def decode_uetr(note: bytes) -> str | None:
+        return str(UUID(bytes=note[_UETR_FIELD])) if is_uetr_assignment(note) else None
 
     @staticmethod
     def decode_note(note: bytes) -> str | None:
@@ -99,41 +109,19 @@ class Fingerprint:
         return _FINGERPRINT_ID.hash(payment_id + valid_until_ms.to_bytes(8))
 
 
-class Claim(NamedTuple):
-    """The payment to which a `TxId` belongs."""
-
-    uetr: str
-    content_hash: bytes
-    """12 bytes that do not depend on the message's UETR, `MsgId`, `CreDtTm` or version. Empty
-    if the payment made no claim and its message is lost.
-    """
-
-
-@dataclass(frozen=True, slots=True)
 class TransactionClaim:
-    """Assigns a `TxId`, given as the UETR that is derived from it, to one payment."""
-
-    derived_uetr: str
-    attempt: int
-    claim: Claim
-
-    @property
-    def id(self) -> bytes:
-        return self.derive_id(self.derived_uetr, self.attempt)
-
-    @property
-    def note(self) -> bytes:
-        return _CLAIM_PREFIX + UUID(self.claim.uetr).bytes + self.claim.content_hash
+    """Reads the marker with which releases up to 0.6.0 assigned a `TxId` to a payment."""
 
     @staticmethod
-    def derive_id(derived_uetr: str, attempt: int = 1) -> bytes:
-        return _CLAIM_ID.hash(f"{derived_uetr} {attempt}".encode())
+    def derive_id(derived_id: bytes) -> bytes:
+        return _CLAIM_ID.hash(f"{UUID(bytes=derived_id[16:])} 1".encode())
 
     @staticmethod
-    def decode_note(note: bytes) -> Claim | None:
-        if not note.startswith(_CLAIM_PREFIX):
-            return None
-        return Claim(str(UUID(bytes=note[4:20])), note[20:])
+    def decode_uetr(note: bytes, derived_id: bytes) -> str | None:
+        """Return the UETR of the claim's payment, unless that payment had none."""
+        uetr = note[4:20]
+        has_uetr = note.startswith(_CLAIM_PREFIX) and uetr != derived_id[16:]
+        return str(UUID(bytes=uetr)) if has_uetr else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,46 +136,13 @@ class FileClaim:
         return _FILE_PREFIX + self.payments_hash
 
 
-class FormChange(NamedTuple):
-    """A change of the setting `payment_id`."""
-
-    form: str
-    since_ms: int
-    until_ms: int
-    """The time until which earlier payments are valid."""
-
-
-@dataclass(frozen=True, slots=True)
-class Declaration:
-    """One of the numbered changes of `payment_id`, counted from 0."""
-
-    number: int
-    change: FormChange
-
-    @property
-    def id(self) -> bytes:
-        return self.derive_id(self.number)
-
-    @property
-    def note(self) -> bytes:
-        return _encode_change(self.change)
-
-    @staticmethod
-    def derive_id(number: int) -> bytes:
-        return _DECLARATION_ID.hash(number.to_bytes(4))
-
-    @staticmethod
-    def decode_note(note: bytes) -> FormChange:
-        """Decode a note. An empty one gives an empty form and times of 0."""
-        form, since_ms, until_ms = _DECLARATION.unpack(_pad_note(note))
-        return FormChange(form.rstrip(b"\0").decode(errors="replace"), since_ms, until_ms)
-
-
 @dataclass(frozen=True, slots=True)
 class UetrFlag:
-    """Precedes the declaration of `uetr`. Validators remember its id even without its block."""
+    """Says that a bank requires UETRs. Validators remember its id even without its block."""
 
-    change: FormChange
+    since_ms: int
+    until_ms: int
+    """The time until which earlier payments are valid, or 0 if there were none."""
 
     @property
     def id(self) -> bytes:
@@ -195,11 +150,16 @@ class UetrFlag:
 
     @property
     def note(self) -> bytes:
-        return _encode_change(self.change)
+        return _FLAG.pack(b"uetr", self.since_ms, self.until_ms)
 
     @staticmethod
     def derive_id() -> bytes:
-        return _DECLARATION_ID.hash(b"uetr")
+        return _FLAG_ID.hash(b"uetr")
+
+    @staticmethod
+    def decode_note(note: bytes) -> "UetrFlag":
+        _, since_ms, until_ms = _FLAG.unpack(_pad_note(note))
+        return UetrFlag(since_ms, until_ms)
 
 
 @dataclass(frozen=True, slots=True)
@@ -264,18 +224,12 @@ Marker: TypeAlias = (
     Refusal
     | MissedDate
     | Fingerprint
-    | TransactionClaim
     | FileClaim
-    | Declaration
     | UetrFlag
     | FormerAccount
     | ReturnReservation
     | ReturnClaim
 )
-
-
-def _encode_change(change: FormChange) -> bytes:
-    return _DECLARATION.pack(change.form.encode(), change.since_ms, change.until_ms)
 
 
 def _pad_note(note: bytes) -> bytes:

@@ -11,13 +11,10 @@ from typing import Final, NamedTuple, TypeAlias
 
 from tallystick.services.iso.messages.payment_status import (
     PENDING,
-    REJECTED,
     Verdict,
 )
-from tallystick.services.iso.status.claims import Standing
 from tallystick.services.iso.status.comparison import (
     NEITHER_PAID,
-    ORIGINAL_LOST,
     RESOLVED_AS_UNPAID,
     Evidence,
     LostRecord,
@@ -27,9 +24,6 @@ from tallystick.services.iso.status.comparison import (
     get_id_status,
 )
 from tallystick.services.iso.status.lookups import (
-    Foreign,
-    MarkerUse,
-    PaymentUse,
     Unknown,
     Unused,
     is_settled_payment,
@@ -73,31 +67,8 @@ class Facts:
     signature: Signature = Signature.NONE
     holder: Holder = Holder.SELF
     is_later_attempt: bool = False
-    standing: Standing | Verdict = Standing.UNRELATED
-    """PDNG while a claim that the message needs is unknown, or RJCT if its `TxId` is stopped."""
-    original: Evidence | None = None
-    """For a copy, the evidence about the id of its other form."""
-    may_bypass_claim: bool = False
-    """Whether the claim names another id, and the message's form has been declared. Its payment
-    may then have been signed before that claim was made.
-    """
     obstacle: Verdict | PeerConflict | None = None
-    """Why the message cannot be paid now, such as a missing approval or an unknown payee."""
-
-    @property
-    def is_free_of_claims(self) -> bool:
-        """Whether no other message can have claimed its `TxId`."""
-        return self.standing in (Standing.UNRELATED, Standing.OWNER)
-
-    @property
-    def is_on_ledger(self) -> bool:
-        """Whether a transaction has its id, and no claim names another message."""
-        return isinstance(self.evidence.lookup, MarkerUse | PaymentUse) and self.is_free_of_claims
-
-    @property
-    def has_own_outcome(self) -> bool:
-        """Whether its status is not that of another message, so that screening may withhold it."""
-        return self.is_on_ledger or self.evidence.is_resolved_as_paid is False
+    """Why the message cannot be paid now, such as its other form or a missing approval."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,16 +102,19 @@ Step: TypeAlias = Answer | Refuse | Action
 def decide_next_step(facts: Facts) -> Step:
     """Return the next step for a payment message."""
     step = _decide_with_id(facts) if facts.holder is Holder.SELF else _decide_without_id(facts)
-    is_resolved = facts.evidence.is_resolved_as_paid is not None
-    is_unproven = isinstance(step, Answer) and step.verdict.is_unverifiable
-    if is_resolved and (is_unproven or step is Action.PAY):
-        return _decide_without_claim(facts.evidence)
+    if facts.evidence.is_resolved_as_paid is None or step in (Action.SUBMIT, Action.SIGN_AGAIN):
+        return step
+    obstacle = facts.obstacle
+    if isinstance(obstacle, Verdict) and not (obstacle.is_final or obstacle.is_unverifiable):
+        return Answer(obstacle)  # its other form may still settle
+    if step is Action.PAY or (isinstance(step, Answer) and step.verdict.is_unverifiable):
+        return _end_resolved_message(facts.evidence)
     return step
 
 
-def _decide_without_claim(evidence: Evidence) -> Step:
-    """End a resolved message for which a claim is lost. A resolution never leads to a payment."""
-    verdict = compare_message(replace(evidence, lost_record=LostRecord.CLAIM)).verdict
+def _end_resolved_message(evidence: Evidence) -> Step:
+    """End a message whose other form is unknown. A resolution never leads to a payment."""
+    verdict = compare_message(replace(evidence, lost_record=LostRecord.OTHER_FORM)).verdict
     if isinstance(evidence.lookup, Unused):
         return Refuse(verdict if evidence.is_resolved_as_paid else RESOLVED_AS_UNPAID)
     return Answer(verdict)
@@ -152,19 +126,9 @@ def _decide_with_id(facts: Facts) -> Step:
         return Action.SIGN_AGAIN
     if facts.signature is not Signature.NONE and isinstance(evidence.lookup, Unused | Unknown):
         return Action.SUBMIT  # it expires before the ledger releases an id that was used since
-    if isinstance(facts.standing, Verdict) and not facts.standing.is_final:
-        return Answer(facts.standing)
-    is_unused = isinstance(evidence.lookup, Unused)
-    if facts.original is not None:
-        verdict = _choose_copy_status(facts, facts.original)
-    elif evidence.rival or not is_unused:
-        verdict = compare_message(evidence).verdict
-    else:
-        obstacle = facts.standing if isinstance(facts.standing, Verdict) else facts.obstacle
-        return _decide_new_payment(evidence, obstacle)
-    if is_unused and facts.may_bypass_claim and verdict.status == REJECTED:
-        return Refuse(verdict)
-    return Answer(verdict)
+    if evidence.rival or not isinstance(evidence.lookup, Unused):
+        return Answer(compare_message(evidence).verdict)
+    return _decide_new_payment(evidence, facts.obstacle)
 
 
 def _decide_new_payment(evidence: Evidence, obstacle: Verdict | PeerConflict | None) -> Step:
@@ -176,22 +140,6 @@ def _decide_new_payment(evidence: Evidence, obstacle: Verdict | PeerConflict | N
         return Refuse(NEITHER_PAID)
     duplicate = compare_message(replace(evidence, rival=Rival.PAYEE_BANK)).verdict
     return Refuse(replace(duplicate, text=obstacle.text))
-
-
-def _choose_copy_status(facts: Facts, original: Evidence) -> Verdict:
-    """Return the status of a copy. It may have been paid itself, before the claim was made."""
-    own, other = compare_message(facts.evidence), compare_message(original)
-    is_unpaid = (
-        isinstance(facts.evidence.lookup, Unused | Foreign) or own.verdict.status == REJECTED
-    )
-    if not is_unpaid and (own.match is Match.SAME or other.match is not Match.SAME):
-        return own.verdict
-    is_open = other.match is not Match.DIFFERENT and original.is_resolved_as_paid is None
-    if facts.standing is Standing.POSSIBLE_COPY and is_open:
-        return ORIGINAL_LOST
-    if own.verdict.status == REJECTED and isinstance(original.lookup, Unused):
-        return replace(other.verdict, is_unverifiable=True)  # `verify_claim` may stop the original
-    return other.verdict
 
 
 def _decide_without_id(facts: Facts) -> Step:
@@ -213,9 +161,4 @@ def _decide_without_id(facts: Facts) -> Step:
         return Answer(comparison.verdict)  # the holder may never get a final status
     if facts.holder in (Holder.UNSIGNED, Holder.SIGNED):
         return Answer(_AWAITS_HOLDER)
-    if not isinstance(lookup, Unused):
-        return Answer(comparison.verdict)
-    if isinstance(facts.standing, Verdict):
-        return Answer(facts.standing)
-    # If the message owns its TxId, the holder was no copy of a payment with another id.
-    return Refuse(NEITHER_PAID if facts.standing is Standing.OWNER else comparison.verdict)
+    return Refuse(comparison.verdict) if isinstance(lookup, Unused) else Answer(comparison.verdict)

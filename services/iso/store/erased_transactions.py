@@ -1,7 +1,7 @@
 """Keeps a tombstone for the `TxId` of each erased payment that also had a UETR.
 
-If such a payment made no claim (`status.claims`), only its message showed that a resend without the
-UETR is a duplicate.
+If such a payment left no marker (`status.other_form`), only its message showed that a resend
+without the UETR is a duplicate.
 """
 
 from collections.abc import Iterable, Iterator

@@ -17,16 +17,17 @@ from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX, derive_payment_id
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.payment.books_progress import wait_for_ledger_height
+from tallystick.services.iso.payment.other_forms import OtherForms
 from tallystick.services.iso.payment.payment_lookup import find_outcome_for_used_id
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.routing import DirectoryRouter
-from tallystick.services.iso.payment.transaction_claims import TransactionClaims
 from tallystick.services.iso.reports.message_source import GatewayMessages
 from tallystick.services.iso.status.lookups import Unavailable
 from tallystick.services.iso.status.markers import MissedDate
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.message_index import MessageIndexer
 from tallystick.services.iso.store.store_ownership import owner
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import RefundTooLarge
 from tests.e2e.gateway.gateway_calendar import (
     BANK,
@@ -434,14 +435,14 @@ async def test_resend_that_adds_or_drops_uetr_is_paid_once(
         assert await hub.answers(sepa_payment(txid, first)) == ["ACSC"]
         assert f"<OrgnlTxId>{txid}<" in hub.responses[0]
         assert ("<OrgnlUETR>" in hub.responses[0]) is not adds_uetr
+        assert await hub.answers(sepa_about(STATUS, txid, uetr)) == ["ACSC"]
     for folder in (gateway_dir, new_gateway_dir()):
         async with run_gateway(folder) as hub:
-            assert await hub.answers(sepa_about(STATUS, txid, uetr)) == ["ACSC"]
             # Neither form of the recall may cancel the resend in place of the settled payment.
             recalls = sepa_about(RECALL, txid), about(uetr, RECALL)
             statuses = await hub.answers(sepa_payment(txid, second), *recalls)
-            assert statuses == ["ACSC", "PDCR", "PDCR" if adds_uetr else "RJCR NARR"]
-            assert await hub.answers(about(uetr, STATUS)) == ["ACSC"]
+            assert statuses == (["AM05", "PDCR", "RJCR NARR"])
+            assert await hub.answers(about(uetr, STATUS)) == ["PDNG" if adds_uetr else "ACSC"]
             status = await hub.answers(sepa_about(STATUS, txid))
             assert status == ["ACSC" if adds_uetr or folder == gateway_dir else "PDNG"]
             assert adds_uetr or uetr in re.sub("</?AddtlInf>", "", hub.responses[0])
@@ -484,46 +485,47 @@ async def test_payments_with_their_own_uetrs_may_share_a_transaction_id(net, new
 async def test_both_forms_at_two_gateways_at_once_are_paid_once(
     net, new_gateway_dir, txid, uetr, monkeypatch
 ):
-    submit_markers, barrier = RefusalRecorder._submit_markers, asyncio.Barrier(2)
+    submit_many, barrier, arrivals = Wallet.submit_many, asyncio.Barrier(2), []
 
-    async def submit_together(self, markers, *args):
-        if markers:  # both gateways have found the TxId unclaimed
+    async def submit_together(self, signed, **options):
+        if signed and barrier.parties > len(arrivals):  # both have found the derived id unused
+            arrivals.append(signed)
             await barrier.wait()
-        return await submit_markers(self, markers, *args)
+        return await submit_many(self, signed, **options)
 
     async def pay(hub, text):
         statuses = await hub.answers(text)
-        while "ACSC" not in statuses:
+        while set(statuses) <= {"PDNG"}:
             statuses += await hub.process_messages()
-        return statuses
+        return statuses[-1]
 
-    monkeypatch.setattr(RefusalRecorder, "_submit_markers", submit_together)
+    monkeypatch.setattr(Wallet, "submit_many", submit_together)
     before = await fetch_payee_balance(net)
     async with run_gateway(new_gateway_dir()) as one, run_gateway(new_gateway_dir()) as other:
         async with asyncio.timeout(TIMEOUT_S):
             results = await asyncio.gather(
                 pay(one, sepa_payment(txid)), pay(other, sepa_payment(txid, uetr))
             )
-    assert all(statuses in (["ACSC"], ["PDNG", "ACSC"]) for statuses in results)
+    assert sorted(results) == ["ACSC", "AM05"]
     assert await fetch_payee_balance(net) == before + 1_00
 
 
 async def test_payment_of_earlier_release_is_not_paid_again_without_uetr(
     net, new_gateway_dir, txid, uetr, monkeypatch
 ):
-    async def claim_nothing(self, *_):
+    async def skip_marker(self, *_):
         return {}
 
     before, gateway_dir = await fetch_payee_balance(net), new_gateway_dir()
     with monkeypatch.context() as patch:
-        patch.setattr(TransactionClaims, "claim", claim_nothing)
+        patch.setattr(OtherForms, "find_obstacles", skip_marker)
         async with run_gateway(gateway_dir) as hub:
             assert await hub.answers(sepa_payment(txid, uetr)) == ["ACSC"]
     execute_sql(gateway_dir, "UPDATE iso_messages SET transaction_token = NULL")
     async with run_gateway(gateway_dir) as hub:
         assert await hub.answers(sepa_payment(txid)) == ["PDNG"]
         await MessageIndexer(hub.database, hub.gateway.worker._parts.vault).index_missing()
-        assert await hub.process_messages() == ["ACSC"]
+        assert await hub.process_messages() == ["AM05"]
     assert await fetch_payee_balance(net) == before + 1_00
 
 
@@ -537,18 +539,19 @@ async def test_recalled_payment_is_not_paid_when_resent_with_uetr(net, new_gatew
     assert await fetch_payee_balance(net) == before
 
 
-async def test_resend_waits_for_an_original_that_was_lost_after_its_claim(
+async def test_copy_does_not_stop_an_original_that_was_lost_after_its_marker(
     net, new_gateway_dir, txid, uetr, monkeypatch
 ):
     before = await fetch_payee_balance(net)
     with monkeypatch.context() as patch:
         patch.setattr(DirectoryRouter, "resolve_routes", postpone_routing)
         async with run_gateway(new_gateway_dir()) as hub:
-            assert await hub.answers(sepa_payment(txid)) == ["PDNG"]
+            assert await hub.answers(sepa_payment(txid, uetr)) == ["PDNG"]
     async with run_gateway(new_gateway_dir()) as hub:
-        assert await hub.answers(sepa_payment(txid, uetr)) == ["PDNG"]
-        assert await hub.answers(sepa_payment(txid)) == ["ACSC"]
-        assert await hub.process_messages() == ["ACSC"]
+        assert await hub.answers(sepa_payment(txid)) == ["AM05"]
+        assert uetr in hub.responses[0]
+        assert await hub.answers(sepa_about(STATUS, txid)) == ["PDNG"]
+        assert await hub.answers(sepa_payment(txid, uetr)) == ["ACSC"]
     assert await fetch_payee_balance(net) == before + 1_00
 
 

@@ -28,7 +28,7 @@ from tallystick.services.compliance.screening.requests import (
 from tallystick.services.iso import api, scheduler, worker
 from tallystick.services.iso.delivery import handovers
 from tallystick.services.iso.delivery.sender import DeliveryFailure
-from tallystick.services.iso.payment import duplicate_check, waiting_capacity
+from tallystick.services.iso.payment import duplicate_check, uetr_requirement, waiting_capacity
 from tallystick.services.iso.reports.message_source import GatewayMessages
 from tallystick.services.iso.status import markers
 from tallystick.services.iso.status.lookups import Unavailable, Unused
@@ -144,7 +144,7 @@ async def test_no_frequent_query_grows_with_the_banks_history(payer, tmp_path):
         assert query_growth.find_growing_statements(copy, statements) == [unindexed]
 
 
-async def test_claim_adds_two_requests_and_a_lost_claim_has_no_effect(payer, tmp_path):
+async def test_marker_adds_two_requests_and_a_copy_has_no_effect(payer, tmp_path):
     async with serve_payer(payer, tmp_path) as (hub, post):
         await post(*build_payments(1))
         texts = build_payments(20, has_transaction_ids=True)
@@ -157,9 +157,10 @@ async def test_claim_adds_two_requests_and_a_lost_claim_has_no_effect(payer, tmp
         assert "/v1/transactions" not in work.describe()
 
 
-async def test_declared_form_adds_no_request(payer, tmp_path, monkeypatch):
+async def test_required_uetr_adds_no_request(payer, tmp_path, monkeypatch):
     # The other tests on this network must not see the setting.
-    monkeypatch.setattr(markers, "_DECLARATION_ID", Tag(b"tallystick/test/payment-id"))
+    monkeypatch.setattr(markers, "_FLAG_ID", Tag(b"tallystick/test/payment-id"))
+    monkeypatch.setattr(uetr_requirement, "has_account_paid", lambda *_: False)
     async with serve_payer(payer, tmp_path, payment_id="uetr") as (hub, post):
         await post(*build_payments(1, has_transaction_ids=True))
         work = await measure_batch(hub, post, tmp_path, build_payments(3, has_transaction_ids=True))
@@ -215,13 +216,13 @@ async def test_retry_stores_no_record_again_while_the_other_bank_is_down(payer, 
 
     async with serve_payer(payer, tmp_path, works=False) as (hub, _):
         parts = hub.gateway.worker._parts
-        sender, parts.processor._sender = parts.processor._sender, UnreachableBank()
+        sender, parts.processor.delivery.sender = parts.processor.delivery.sender, UnreachableBank()
         assert await hub.answers(*build_payments(2)) == ["PDNG"] * 2
         assert await hub.database.read(has_unscreened_requests)
         with count_work(hub.database, parts.vault) as work:
             assert await hub.process_messages() == []
         assert work.counts["encryptions"] == 0, work.describe()
-        parts.processor._sender = sender
+        parts.processor.delivery.sender = sender
         assert await hub.process_messages() == ["ACSC"] * 2
 
 

@@ -173,7 +173,7 @@ async def test_held_payment_carries_message_root_and_announced_deadline(net, gat
             return [build_evidence(bank, payments[0], root)]
 
     async with run_gateway(gateway_dir) as gateway, net.gateway_wallet("bank-a") as bank:
-        gateway.gateway.worker._parts.processor._sender = FakeInterbankSender()
+        gateway.gateway.worker._parts.processor.delivery.sender = FakeInterbankSender()
         assert await gateway.answers(build_message(uetr, amount="200.00")) == ["PDNG"]
         held = await bank.fetch_outcome(bank.account, derive_payment_id("pacs.008", uetr))
     signed = decode(held.receipt.transaction)
@@ -563,7 +563,7 @@ async def test_fingerprint_identifies_the_message_after_pruning(
         row = (await hub.database.read(message_store.find_messages, [id_]))[id_]
         statuses = hub.gateway.worker._parts.processor.statuses
         stored = [(row, *read([paid.encode()]))]
-        facts = await statuses.gather_facts(stored, await statuses.look_up(stored), {})
+        facts = await statuses.gather_facts(stored, await statuses.look_up(stored))
         assert facts[row.number].evidence.is_own_transaction
         await hub.database.write_durably(message_store.delete_messages, [id_])
         assert await hub.answers(paid.replace("Boulangerie", "Boucherie")) == ["AM05"]
@@ -658,7 +658,7 @@ async def test_unresponsive_bank_does_not_delay_other_payments(gateway_dir, uetr
 
     async with run_gateway(gateway_dir) as gateway:
         parts = gateway.gateway.worker._parts
-        parts.processor._sender = BlockingInterbankSender()
+        parts.processor.delivery.sender = BlockingInterbankSender()
         await gateway.take(
             build_message(uetr), build_message(str(uuid.uuid4())).replace("BANKFRPP", "BANKITMM")
         )
@@ -679,7 +679,7 @@ async def test_payments_to_several_banks_share_a_commit_and_a_block(gateway_dir,
         monkeypatch.setattr(scheduler, name, 3_600)
     async with run_gateway(gateway_dir) as gateway:
         parts, wallet = gateway.gateway.worker._parts, gateway.gateway.monitor.wallet
-        parts.processor._sender = StaggeredInterbankSender()
+        parts.processor.delivery.sender = StaggeredInterbankSender()
         bics = {str(uuid.uuid4()): bic for bic in ("BANKFRPP", "BANKITMM", "BANKESMM") * 2}
         await gateway.take(*(build_message(id_).replace("BANKFRPP", bics[id_]) for id_ in bics))
         store = Mock(wraps=payment_processor.store_signed)

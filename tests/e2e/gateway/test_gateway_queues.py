@@ -118,7 +118,7 @@ async def test_queued_payment_is_pending_then_settles_once(net, gateway_dir, bac
         "</IntrBkSttlmDt>", "</IntrBkSttlmDt><SttlmPrty>URGT</SttlmPrty>"
     )
     async with run_gateway(gateway_dir) as gateway:
-        gateway.gateway.worker._parts.processor._sender = FakeInterbankSender()
+        gateway.gateway.worker._parts.processor.delivery.sender = FakeInterbankSender()
         assert await gateway.answers(order) == ["PDNG"]
         assert "queued until the account has enough funds" in gateway.responses[0]
         async with run_gateway(backup) as restored:

@@ -265,7 +265,7 @@ async def test_refusing_bank_is_named_even_after_delayed_screening(
     new_gateway_dir, uetr, is_reply, originator
 ):
     async with run_bank(new_gateway_dir()) as hub:
-        sender = hub.gateway.worker._parts.processor._sender = AsyncMock()
+        sender = hub.gateway.worker._parts.processor.delivery.sender = AsyncMock()
         sender.hand_over.return_value = [DeliveryFailure("MS03", "No.", is_reply=is_reply)]
         assert await hub.answers(payment_on(uetr, 0)) + await hub.screen() == ["PDNG", "RJCT MS03"]
         assert f"<AnyBIC>{originator}" in hub.responses[0]

@@ -41,7 +41,7 @@ def restore(payer, tmp_path, monkeypatch):
     @asynccontextmanager
     async def start():
         async with run_gateway(shutil.copytree(payer.folder, tmp_path / uuid.uuid4().hex)) as hub:
-            hub.gateway.worker._parts.processor._sender._payments._wait_s = TIMEOUT_S
+            hub.gateway.worker._parts.processor.delivery.sender._payments._wait_s = TIMEOUT_S
             yield hub
 
     monkeypatch.setattr(PaymentSigner, "compute_terms", compute_terms)
@@ -92,7 +92,7 @@ async def test_marker_of_a_lost_transaction_identifies_no_other_payment(restore,
 async def test_message_is_pending_while_the_marker_is_unreadable(restore, monkeypatch):
     async def hide_marker(self, account, id_):
         use = await look_up(self, account, id_)
-        is_hidden = get_note(use) and not use.note.startswith(b"TxId")
+        is_hidden = get_note(use)
         return Unavailable("timed out") if is_hidden else use
 
     (paid, other, _), look_up = build_messages(is_internal=True), DuplicateCheck._look_up_id
@@ -114,7 +114,7 @@ async def test_confirmed_resend_replaces_the_message_that_came_first(restore, mo
         assert await hub.answers(other) == ["PDNG"]
         with monkeypatch.context() as patch:
             fail = AsyncMock(return_value=[DeliveryFailure("", "it is down")])
-            patch.setattr(parts.processor._sender, "hand_over", fail)
+            patch.setattr(parts.processor.delivery.sender, "hand_over", fail)
             assert await hub.answers(resend) + await hub.process_messages() == ["PDNG"]
         assert await hub.process_messages() + await hub.process_messages() == ["ACSC", "AM05"]
         assert await hub.answers(request) == ["ACSC"]
@@ -132,7 +132,7 @@ async def test_late_acknowledgement_confirms_no_other_message(restore):
     async with restore() as hub:
         assert await hub.answers(paid) == ["ACSC"]
     async with restore() as hub:
-        sender = hub.gateway.worker._parts.processor._sender
+        sender = hub.gateway.worker._parts.processor.delivery.sender
         hand_over, sender.hand_over = sender.hand_over, record_results
         assert await hub.answers(other) + await hub.answers(paid) == ["PDNG", "PDNG"]
         sender.hand_over = AsyncMock(return_value=results[-1:])
@@ -151,7 +151,7 @@ async def test_bank_that_always_responds_late_confirms_the_resend(restore, monke
         assert await hub.answers(paid) == ["ACSC"]
     monkeypatch.setattr(handovers, "WAIT_PER_MESSAGE_S", 0)
     async with restore() as hub:
-        sender = hub.gateway.worker._parts.processor._sender
+        sender = hub.gateway.worker._parts.processor.delivery.sender
         send, sender._payments._wait_s = sender._sender.send_payments, 0
         monkeypatch.setattr(sender._sender, "send_payments", respond_after_the_pass)
         for text in other, paid:
@@ -177,7 +177,7 @@ async def deliver_without_paying(restore, monkeypatch, text: str) -> None:
 
 @pytest.mark.long(after=1)
 @pytest.mark.parametrize("is_internal", [True, False])
-async def test_copy_gets_acsc_only_if_its_original_was_paid(restore, is_internal):
+async def test_resend_without_the_uetr_gets_am05_whichever_message_was_paid(restore, is_internal):
     paid, other = (
         text.replace("<UETR>", f"<TxId>{uuid.uuid4().hex}</TxId><UETR>")
         for text in build_messages(is_internal)[:2]
@@ -187,8 +187,8 @@ async def test_copy_gets_acsc_only_if_its_original_was_paid(restore, is_internal
         assert await hub.answers(paid) == ["ACSC"]
     async with restore() as hub:
         assert await hub.answers(other) == [unpaid_status]
-        for text, status in (other, unpaid_status), (add_totals(paid), "ACSC"):
-            assert await hub.answers(re.sub("<UETR>.*</UETR>", "", text)) == [status]
+        for text in other, add_totals(paid):
+            assert await hub.answers(re.sub("<UETR>.*</UETR>", "", text)) == ["AM05"]
 
 
 async def test_payment_continues_when_it_is_resent_with_other_totals(restore, monkeypatch):

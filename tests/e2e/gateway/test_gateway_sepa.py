@@ -1,7 +1,6 @@
-"""Declared payment ids, batches, address lines and scheduled orders, across restores."""
+"""Both forms of a payment, batches, address lines and scheduled orders, across restores."""
 
 import asyncio
-import itertools
 import re
 import uuid
 from datetime import timedelta
@@ -10,21 +9,23 @@ from types import SimpleNamespace
 import pytest
 from msgspec import structs
 
+from localnet.waiting import wait_until_async
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.business_calendar import NO_CALENDAR
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import Refused
 from tallystick.services.iso.delivery.sender import DeliveryFailure
+from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr
-from tallystick.services.iso.payment import other_accounts
-from tallystick.services.iso.payment.declared_forms import DeclaredForms
+from tallystick.services.iso.payment import other_accounts, uetr_requirement
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.network_rules import NetworkRules
+from tallystick.services.iso.payment.payment_lookup import has_account_paid
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.status import markers
-from tallystick.services.iso.status.lookups import Remembered, Unavailable, get_note
+from tallystick.services.iso.status.lookups import Remembered, get_note
 from tallystick.services.iso.store import order_files
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.gateway.gateway_calendar import (
@@ -53,39 +54,34 @@ from tests.e2e.gateway.stepped_gateway import (
 from tests.unit.network.iso20022.samples import DAY, parse_single_message, to_batch
 
 __all__ = ["net", "new_gateway_dir", "txid", "uetr"]
-SETTINGS = ("uetr", "txid", "any")
 
 
 @pytest.fixture(autouse=True)
-def forget_declarations(monkeypatch):
-    """Start a new sequence of markers, because `uetr` is permanent on the shared network."""
-
-    def forget():
-        tag = Tag(b"tallystick/test/" + uuid.uuid4().hex[:12].encode())
-        monkeypatch.setattr(markers, "_DECLARATION_ID", tag)
-
-    forget()
-    return forget
+def _new_flag(monkeypatch):
+    """Use a flag of its own, which is in effect immediately. It is permanent on the network."""
+    monkeypatch.setattr(
+        markers, "_FLAG_ID", Tag(b"tallystick/test/" + uuid.uuid4().hex[:12].encode())
+    )
+    monkeypatch.setattr(uetr_requirement, "has_account_paid", lambda *_: False)
 
 
 @pytest.fixture
-def no_wait(monkeypatch):
-    """Record each change as if the wait after it were over."""
-    create = DeclaredForms.__init__
-    monkeypatch.setattr(DeclaredForms, "__init__", lambda *args: create(*args[:-1], 0))
-
-
-@pytest.fixture
-def claims(monkeypatch):
-    """The notes of the claims that have been submitted."""
+def named_uetrs(monkeypatch):
+    """The UETRs that the submitted markers name."""
     submit, submitted = RefusalRecorder._submit_markers, []
 
     async def record(self, batch, *args):
-        submitted.extend(item.note for item in batch if isinstance(item, markers.TransactionClaim))
+        submitted.extend(filter(None, (getattr(marker, "uetr", None) for marker in batch)))
         return await submit(self, batch, *args)
 
     monkeypatch.setattr(RefusalRecorder, "_submit_markers", record)
     return submitted
+
+
+def derive_ids(txid: str) -> tuple[str, bytes]:
+    """Return the UETR and the ledger id of a payment that has only this `TxId`."""
+    derived_uetr = derive_transaction_uetr(parse_single_message(sepa_payment(txid)).content)
+    return derived_uetr, derive_payment_id("pacs.008", derived_uetr)
 
 
 async def send(hub, text):
@@ -96,102 +92,83 @@ async def send(hub, text):
     return await hub.process_messages()
 
 
-@pytest.mark.long(after=2)
 @pytest.mark.parametrize(
-    ("first", "second"),
+    ("first", "has_uetr", "second", "status"),
     [
-        ("txid", "uetr"),
-        ("uetr", "txid"),
-        ("uetr", "uetr"),
-        ("txid", "txid"),
-        *itertools.product(["any"], SETTINGS[:2]),
-        *itertools.product(SETTINGS[:2], ["any"]),
+        ("txid", False, "uetr", "AM05"),
+        ("uetr", True, "txid", "PDNG"),
+        ("uetr", True, "uetr", "refused"),
+        ("any", True, "uetr", "AM05"),
     ],
 )
 async def test_other_form_is_not_paid_after_a_change(
-    net, new_gateway_dir, no_wait, claims, forget_declarations, first, second
+    net, new_gateway_dir, named_uetrs, txid, uetr, first, has_uetr, second, status
 ):
-    for form in SETTINGS[:2] if first == "any" else [first]:
-        forget_declarations()
-        txid, uetr = uuid.uuid4().hex, str(uuid.uuid4())
-        original, copy = sepa_payment(txid, uetr), sepa_payment(txid)
-        if form == "txid":
-            original, copy = copy, original
-        before, folder = await fetch_payee_balance(net), new_gateway_dir()
-        async with run_gateway(folder, payment_id=first) as hub:
-            await hub.take(original)
-        unsigned_backup = new_gateway_dir(folder)
-        async with run_gateway(folder, payment_id=first) as hub:
-            assert first == "any" or await send(hub, copy.replace(txid, "NEW")) == ["refused"]
-            assert await hub.process_messages() == ["ACSC"]
-            assert await hub.answers(sepa_about(STATUS, txid, uetr)) == ["ACSC"]
-        assert bool(claims) == (first == "any")
-        async with run_gateway(new_gateway_dir(), payment_id=second) as hub:
-            statuses = await hub.answers(sepa_about(STATUS, txid), sepa_about(RECALL, txid))
-            assert statuses == (["ACSC", "PDCR"] if form == "txid" else ["PDNG", "RJCR NARR"])
-            assert "safe to resend" not in "".join(hub.responses)
-            assert await send(hub, copy) == [
-                {"any": "ACSC", "txid": "PDNG", "uetr": "refused"}[first]
-            ]
-        for restored in (unsigned_backup, folder):
-            async with run_gateway(restored, payment_id=second) as hub:
-                assert set(await send(hub, copy)) == {"ACSC"}
-        assert await fetch_payee_balance(net) == before + 1_00
-
-
-@pytest.mark.long(after=1)
-@pytest.mark.parametrize("setting", ["txid", "uetr"])
-async def test_copy_of_an_open_payment_is_not_paid(
-    net, new_gateway_dir, no_wait, txid, uetr, setting, monkeypatch
-):
-    first, second = (None, uetr) if setting == "txid" else (uetr, None)
-    before = await fetch_payee_balance(net)
-    async with run_gateway(new_gateway_dir(), payment_id=setting) as hub:
-        with monkeypatch.context() as patch:
-            patch.setattr(DirectoryRouter, "resolve_routes", postpone_routing)
-            assert await send(hub, sepa_payment(txid, first)) == ["PDNG"]
-        assert await send(hub, sepa_payment(txid, second)) == ["ACSC", "PDNG"]
-        (settled,) = (text for text in hub.responses if "ACSC" in text)
-        assert (uetr in settled) == (setting == "uetr")
+    forms = sepa_payment(txid), sepa_payment(txid, uetr)
+    original, copy = forms[::-1] if has_uetr else forms
+    before, folder = await fetch_payee_balance(net), new_gateway_dir()
+    async with run_gateway(folder, payment_id=first) as hub:
+        await hub.take(original)
+    unsigned_backup = new_gateway_dir(folder)
+    async with run_gateway(folder, payment_id=first) as hub:
         assert await hub.process_messages() == ["ACSC"]
+        assert await hub.answers(sepa_about(STATUS, txid, uetr)) == ["ACSC"]
+    assert named_uetrs == ([uetr] if first == "any" else [])
+    async with run_gateway(new_gateway_dir(), payment_id=second) as hub:
+        statuses = await hub.answers(sepa_about(STATUS, txid), sepa_about(RECALL, txid))
+        assert statuses == (["PDNG", "RJCR NARR"] if has_uetr else ["ACSC", "PDCR"])
+        assert "safe to resend" not in "".join(hub.responses)
+    async with run_gateway(new_gateway_dir(), payment_id=second) as hub:
+        assert await send(hub, copy) == [status]
+    for restored, statuses in (unsigned_backup, ["ACSC", "AM05"]), (folder, ["AM05"]):
+        async with run_gateway(restored, payment_id=second) as hub:
+            assert await send(hub, copy) == statuses
     assert await fetch_payee_balance(net) == before + 1_00
 
 
-@pytest.mark.parametrize("owner_has_uetr", [False, True])
-async def test_claim_that_is_found_again_does_not_pay_a_refunded_payment(
-    net, new_gateway_dir, no_wait, txid, uetr, owner_has_uetr, monkeypatch
+@pytest.mark.parametrize("has_uetr", [False, True])
+async def test_only_the_form_with_the_uetr_is_paid_if_both_are_open(
+    net, new_gateway_dir, txid, uetr, has_uetr, monkeypatch
 ):
-    derived_uetr = derive_transaction_uetr(parse_single_message(sepa_payment(txid)).content)
-    forms = [(sepa_payment(txid), derived_uetr), (sepa_payment(txid, uetr), uetr)]
-    (owner, owner_uetr), (copy, copy_uetr) = forms[::-1] if owner_has_uetr else forms
-    before, folder = await fetch_payee_balance(net), new_gateway_dir()
+    first, second = (uetr, None) if has_uetr else (None, uetr)
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_gateway_dir(), payment_id="uetr" if has_uetr else "any") as hub:
+        with monkeypatch.context() as patch:
+            patch.setattr(DirectoryRouter, "resolve_routes", postpone_routing)
+            assert await send(hub, sepa_payment(txid, first)) == ["PDNG"]
+        assert await send(hub, sepa_payment(txid, second)) == ["ACSC", "AM05"]
+        (settled,) = (text for text in hub.responses if "ACSC" in text)
+        assert uetr in settled
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+@pytest.mark.parametrize("is_block_lost", [False, True])
+async def test_uetr_that_a_marker_names_is_not_paid_after_a_refund(
+    net, new_gateway_dir, txid, uetr, is_block_lost, monkeypatch
+):
+    (derived_uetr, derived_id), before = derive_ids(txid), await fetch_payee_balance(net)
     with monkeypatch.context() as patch:
         patch.setattr(DirectoryRouter, "resolve_routes", postpone_routing)
-        async with run_gateway(folder) as hub:
-            assert await hub.answers(owner) == ["PDNG"]
-    lookups = {markers.TransactionClaim.derive_id(derived_uetr): Remembered(False, "")}
+        async with run_gateway(new_gateway_dir()) as hub:
+            assert await hub.answers(sepa_payment(txid, uetr)) == ["PDNG"]
+    lookups = {derived_id: Remembered(False, "")} if is_block_lost else {}
     replace_lookups(monkeypatch, lookups)
-    async with run_gateway(folder) as hub:
-        assert set(await hub.answers(copy)) == {"PDNG"}
-        lookups[owner_id := derive_payment_id("pacs.008", owner_uetr)] = Unavailable("")
-        with pytest.raises(Refused, match="its TxId may still settle"):
-            await hub.resolve(copy_uetr, is_paid=False)
-        del lookups[owner_id]
-        assert "RJCT MS03" in await hub.resolve(copy_uetr, is_paid=False)
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(sepa_payment(txid)) == ["PDNG" if is_block_lost else "AM05"]
+        await hub.resolve(derived_uetr, is_paid=False)
+        assert await hub.answers(sepa_about(STATUS, txid)) == ["RJCT MS03"]
         lookups.clear()  # the gap is filled
-        assert "ACSC" not in await hub.process_messages()
+        assert await hub.answers(sepa_payment(txid, uetr)) == ["RJCT MS03"]
     assert await fetch_payee_balance(net) == before
 
 
 async def test_later_attempt_that_is_found_again_does_not_pay_a_refunded_payment(
-    net, new_gateway_dir, no_wait, txid, uetr, monkeypatch
+    net, new_gateway_dir, txid, uetr, monkeypatch
 ):
-    derived_uetr = derive_transaction_uetr(parse_single_message(sepa_payment(txid)).content)
-    first_id, before = derive_payment_id("pacs.008", derived_uetr), await fetch_payee_balance(net)
+    before = await fetch_payee_balance(net)
     async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(sepa_payment(txid, offset=-1)) == ["RJCT TM01"]
-    lost_ids = first_id, markers.TransactionClaim.derive_id(derived_uetr)
-    replace_lookups(monkeypatch, lookups := dict.fromkeys(lost_ids, Remembered(False, "")))
+    replace_lookups(monkeypatch, lookups := {derive_ids(txid)[1]: Remembered(False, "")})
     async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(sepa_payment(txid), sepa_payment(txid, uetr)) == ["PDNG", "PDNG"]
         assert "RJCT MS03" in await hub.resolve(uetr, is_paid=False)
@@ -200,26 +177,36 @@ async def test_later_attempt_that_is_found_again_does_not_pay_a_refunded_payment
     assert await fetch_payee_balance(net) == before
 
 
-async def test_form_that_settles_after_the_resolution_is_never_reported_as_rejected(
-    net, new_gateway_dir, no_wait, txid, uetr, monkeypatch
+async def test_copy_of_a_settled_payment_cannot_be_resolved_as_not_paid(
+    net, new_gateway_dir, txid, uetr
 ):
-    derived_uetr = derive_transaction_uetr(parse_single_message(sepa_payment(txid)).content)
-    folder, request = new_gateway_dir(), sepa_about(STATUS, txid)
-    async with run_gateway(folder) as hub:
+    async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(sepa_payment(txid, uetr)) == ["ACSC"]
-    lookups = {markers.TransactionClaim.derive_id(derived_uetr): Remembered(False, "")}
-    replace_lookups(monkeypatch, lookups)
-    async with run_gateway(folder) as hub:
-        assert await hub.answers(sepa_payment(txid)) == ["PDNG"]
-        assert await hub.resolve(derived_uetr, is_paid=False) == ["ACSC"]
-        lookups.clear()  # the gap is filled
-        assert await hub.answers(request) == ["ACSC"]
-    async with run_gateway(new_gateway_dir()) as hub:  # the store is lost
-        assert await hub.answers(request) == ["PDNG"]
+        assert await hub.answers(sepa_payment(txid)) == ["AM05"]
+        with pytest.raises(Refused, match="has settled with a UETR"):
+            await hub.resolve(derive_ids(txid)[0], is_paid=False)
+
+
+@pytest.mark.parametrize("adds_uetr", [False, True])
+async def test_copy_keeps_the_acsc_that_an_earlier_release_has_stored(
+    net, new_gateway_dir, txid, uetr, adds_uetr
+):
+    forms = sepa_payment(txid), sepa_payment(txid, uetr)
+    original, copy = forms if adds_uetr else forms[::-1]
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(original) == ["ACSC"]
+        answers = hub.gateway.worker._parts.answers
+        result = await hub.gateway.inbox._intake.ingest_request(copy.encode())
+        await answers.send_final_statuses([(*result.messages[0], Verdict("ACSC", settled_ms=1))])
+        await hub.process_messages()
+        result = await hub.gateway.inbox._intake.ingest_request(copy.encode())
+        assert b">ACSC<" in (await answers.read_contents(result.repeated))[-1]
+        assert await hub.answers(about(uetr, STATUS), sepa_about(STATUS, txid)) == ["ACSC"] * 2
+        assert await hub.answers(about(uetr, RECALL)) == ["PDCR"]
 
 
 async def test_duplicate_cannot_be_resolved_while_its_copy_is_open(
-    net, new_gateway_dir, no_wait, txid, uetr, monkeypatch
+    net, new_gateway_dir, txid, uetr, monkeypatch
 ):
     derived_uetr = derive_transaction_uetr(parse_single_message(sepa_payment(txid)).content)
     owner = sepa_payment(txid, str(uuid.uuid4())).replace("Boulangerie", "Boucherie")
@@ -232,37 +219,38 @@ async def test_duplicate_cannot_be_resolved_while_its_copy_is_open(
             await hub.resolve(derived_uetr, is_paid=False)
 
 
-async def test_running_instance_follows_a_change_and_the_new_form_waits(
-    net, new_gateway_dir, no_wait, claims, txid, uetr
+async def test_new_flag_stops_every_instance_but_replaces_no_marker_yet(
+    net, new_gateway_dir, named_uetrs, txid, uetr, monkeypatch
 ):
+    monkeypatch.setattr(uetr_requirement, "has_account_paid", has_account_paid)
     async with (
-        run_gateway(new_gateway_dir(), payment_id="txid") as old,
-        run_gateway(new_gateway_dir(), payment_id="uetr") as new,
+        run_gateway(new_gateway_dir()) as old,
+        run_gateway(new_gateway_dir(), payment_id="uetr", books=net.books_config) as new,
     ):
         assert await send(old, sepa_payment(f"{txid}-1")) == ["ACSC"]
-        await old.take(sepa_payment(txid))
-        forms = new.gateway.worker._parts.processor.transaction_claims.forms
-        forms._valid_for_ms = 600_000
-        assert await send(new, sepa_payment(txid, uetr)) == ["PDNG"]
-        assert "payment_id has changed" in new.responses[0]
-        assert not claims
-        assert await old.process_messages() == ["ACSC"]
-        before = await fetch_payee_balance(net)
-        assert len(claims) == 1
-        assert await new.process_messages() == ["ACSC"]
-    assert await fetch_payee_balance(net) == before
+        await wait_until_async(
+            lambda: new.gateway.worker._parts.refunds.books.run_query(
+                has_account_paid, new.gateway.monitor.wallet.account
+            ),
+            "the books lack the payment",
+        )
+        await old.take(sepa_payment(f"{txid}-2"))
+        await new.answers(sepa_payment(txid, uetr))
+        assert named_uetrs == [uetr]
+        assert await old.process_messages() == ["PDNG"]
+        assert "permanent" in old.responses[0]
 
 
-@pytest.mark.long(after=1)
-@pytest.mark.parametrize("setting", ["txid", "any"])
 async def test_batch_that_is_resent_whole_reordered_and_singly_pays_once(
-    net, new_gateway_dir, no_wait, txid, setting
+    net, new_gateway_dir, txid
 ):
     texts = [sepa_payment(f"{txid}-{number}", offset=-(number == 2)) for number in range(3)]
     before, statuses = await fetch_payee_balance(net), ["ACSC", "ACSC", "RJCT TM01"]
     copies = [to_batch(*texts), to_batch(*texts[::-1]), "".join(map(to_batch, texts))]
     for first in copies:
-        async with run_gateway(new_gateway_dir(), payment_id=setting) as hub:
+        async with run_gateway(
+            new_gateway_dir(),
+        ) as hub:
             assert await send(hub, first) == statuses
             assert await hub.answers(*copies) == []
     assert await fetch_payee_balance(net) == before + 2_00
@@ -344,8 +332,8 @@ async def test_order_for_a_holiday_is_paid_on_the_next_business_day(
         today = business_day(0, 0, 2, 3)
         with monkeypatch.context() as patch:  # its ten days do not count towards `give_up_s`
             patch.setattr(
-                hub.gateway.worker._parts.processor,
-                "_sender",
+                hub.gateway.worker._parts.processor.delivery,
+                "sender",
                 SimpleNamespace(hand_over=fail_to_deliver),
             )
             assert await hub.process_messages() == []
@@ -357,7 +345,7 @@ async def test_order_for_a_holiday_is_paid_on_the_next_business_day(
 async def test_uetr_is_permanent(net, new_gateway_dir, txid, uetr, monkeypatch, is_block_lost):
     async def lose_markers(self, account, id_):
         use = await look_up(self, account, id_)
-        if is_block_lost and get_note(use).startswith((b"uetr\0", b"any\0")):
+        if is_block_lost and get_note(use).startswith(b"uetr\0"):
             return Remembered(is_settled=False, reason="The block is pruned.")
         return use
 
@@ -369,7 +357,7 @@ async def test_uetr_is_permanent(net, new_gateway_dir, txid, uetr, monkeypatch, 
         assert await send(hub, sepa_payment(txid)) == ["PDNG"]
         assert "permanent" in hub.responses[0]
         assert await send(hub, sepa_payment(f"{txid}-1")) == ["refused"]
-        assert await send(hub, sepa_payment(txid, uetr)) == ["ACSC", "ACSC"]
+        assert await send(hub, sepa_payment(txid, uetr)) == ["ACSC", "AM05"]
     assert await fetch_payee_balance(net) == before + 1_00
 
 
@@ -404,7 +392,7 @@ async def test_payment_without_a_fingerprint_needs_the_word_of_the_payees_bank(
         assert await bank.pay(
             net.settlement("bank-b"), "1.00", "EUR", id=id_, payload_root=roots[0]
         )
-        hub.gateway.worker._parts.processor.statuses._deliver = deliver
+        hub.gateway.worker._parts.processor.statuses._delivery = SimpleNamespace(deliver=deliver)
         assert await hub.answers(payment_on(uetr, 0)) == ["PDNG"]
         assert await hub.process_messages() == ["ACSC"]
 

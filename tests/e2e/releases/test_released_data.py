@@ -12,6 +12,7 @@ import sys
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 from typer.testing import CliRunner
@@ -128,6 +129,20 @@ class ArchivedNetwork(LocalNetwork):
             for element, texts in check["says"].items():
                 assert re.findall(rf"<{element}(?: [^>]*)?>(.*?)<", response) == texts
 
+    def resend_in_other_form(self) -> None:
+        """A payment that settled before the upgrade is not paid again with or without a UETR."""
+        checks = [check for check in self.list_stored_checks() if "send" in check]
+        files = [check["send"] for check in checks if check["says"].get("TxSts") == ["ACSC"]]
+        for text in (Path(file).read_text() for file in files):
+            if "pacs.008" not in text.partition("<GrpHdr>")[0] or "<TxId>" not in text:
+                continue  # it has only one form
+            copy = re.sub("<UETR>.*?</UETR>", "", text)
+            if copy == text:
+                copy = text.replace("</TxId>", f"</TxId><UETR>{uuid4()}</UETR>")
+            Path("copy.xml").write_text(copy)
+            response = run(f"iso send copy.xml --config {BANK_A}/iso/iso.toml", range(1, 10))
+            assert "<RjctgPtyRsn>AM05<" in response
+
     def repeat_old_payment_file(self) -> None:
         """The file is reported as it was, and the accounts keep their stored balances."""
         for prefix, field in ("pay --file ", "summary"), ("account show ", "balances"):
@@ -213,6 +228,7 @@ def test_archived_network_upgrades_to_latest_level(network: ArchivedNetwork) -> 
     assert {status["level"] for status in network.fetch_statuses()} == {NEWEST}
     if network.has_bank:
         network.resend_old_messages()
+        network.resend_in_other_form()
     elif network.name in ("pbft", "raft"):
         network.repeat_old_payment_file()
     network.settle_payment()

@@ -124,7 +124,7 @@ class GatewayHarness:
         )
         ledger = UnusedIds()
         statuses = LedgerStatus(None, ledger, self.database, None, self.vault, 0, None)
-        attempts = PaymentAttempts(ledger, ledger, self.database, self.vault, statuses, None)
+        attempts = PaymentAttempts(ledger, ledger, self.database, self.vault, statuses)
         parts = WorkerDependencies(
             self.database,
             self.vault,

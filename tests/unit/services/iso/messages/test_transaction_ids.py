@@ -10,8 +10,8 @@ from tallystick.network.iso20022.status_writer import build_recall_resolution
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.iso.intake.ordered_returns import build_return
 from tallystick.services.iso.messages.data_subjects import referenced_uetrs
-from tallystick.services.iso.messages.message_ids import derive_message_key
-from tallystick.services.iso.status.claims import build_claim
+from tallystick.services.iso.messages.message_ids import derive_message_key, has_same_content
+from tallystick.services.iso.messages.transaction_ids import remove_uetr_element
 from tests.unit.network.iso20022.samples import (
     DAY,
     UETR,
@@ -40,10 +40,11 @@ def test_id_depends_only_on_type_debtor_agent_and_transaction_id():
     assert len({key[16:], *(derive_key(text)[16:] for text in others)}) == 4
 
 
-def test_claim_hash_ignores_uetr_message_id_and_version():
+def test_both_forms_have_the_same_content_without_the_uetr():
     resend = to_sepa(sample_document(), "T-1", UETR).replace("M-1", "M-2").replace(".08", ".12")
-    hashes = {build_claim(parse_single_message(text)).content_hash for text in (PAYMENT, resend)}
-    assert hashes == {bytes.fromhex("d314fd878edeaabf5c3effda")}
+    forms = [parse_single_message(text) for text in (PAYMENT, resend)]
+    assert not has_same_content(*forms)
+    assert has_same_content(*map(remove_uetr_element, forms))
 
 
 @pytest.mark.parametrize(

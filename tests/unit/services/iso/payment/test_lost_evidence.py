@@ -17,13 +17,11 @@ from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.messages.payment_status import Verdict, ledger_rejection_status
 from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr
 from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
-from tallystick.services.iso.status.claims import Standing, apply_unpaid_resolution, classify_claim
 from tallystick.services.iso.status.comparison import (
     NEITHER_PAID,
     Evidence,
     Match,
     Referral,
-    RivalClaim,
     compare_message,
 )
 from tallystick.services.iso.status.lookups import (
@@ -35,8 +33,9 @@ from tallystick.services.iso.status.lookups import (
     Unavailable,
     Unused,
 )
-from tallystick.services.iso.status.markers import Claim, MissedDate, Refusal
+from tallystick.services.iso.status.markers import MissedDate, Refusal
 from tallystick.services.iso.status.next_step import Facts, Refuse, decide_next_step
+from tallystick.services.iso.status.other_form import find_resolution_obstacle
 from tallystick.services.iso.store.message_store import MessageRow
 from tests.unit.network.iso20022.samples import parse_single_message, sample_document
 
@@ -47,7 +46,6 @@ KEY = derive_message_key(MESSAGE)
 DERIVED_ID = derive_payment_id(MESSAGE.name, derive_transaction_uetr(MESSAGE.content))
 DUPLICATE = MarkerUse(Refusal(KEY, "AM05").note)
 LOST, MISSED_DATE = Remembered(False, ""), Verdict("RJCT", "ED05")
-LOST_CLAIM = Verdict("PDNG", is_unverifiable=True)
 
 
 def build_row(key: bytes, is_paid: bool | None) -> MessageRow:
@@ -79,7 +77,7 @@ async def test_am05_allows_no_refund_if_another_id_may_have_been_used(
 
 
 @pytest.mark.parametrize(("is_paid", "reason"), [(True, "AM05"), (False, "MS03")])
-def test_resolved_message_is_not_paid_when_its_claim_becomes_readable(is_paid, reason):
+def test_resolved_message_is_not_paid_when_its_lost_block_becomes_readable(is_paid, reason):
     step = decide_next_step(Facts(Evidence(Unused(), is_resolved_as_paid=is_paid)))
     assert isinstance(step, Refuse)
     assert step.verdict.reason == reason
@@ -100,7 +98,7 @@ async def test_missed_attempt_after_a_lost_one_is_rejected_or_listed(date_marker
     ledger.look_up.return_value = {KEY: LOST, row.key: PaymentUse(MISSED_DATE)}
     refusals.reserve_unused_ids.return_value = {MissedDate.derive_id(row.key): date_marker}
     database.read.return_value = {}
-    attempts = PaymentAttempts(ledger, refusals, database, MagicMock(), AsyncMock(), None)
+    attempts = PaymentAttempts(ledger, refusals, database, MagicMock(), AsyncMock())
     result = await attempts.assign([(row, MESSAGE)], {row.number: MISSED_DATE})
     assert [status.reason for status in result.rejections.values()] == reasons
     assert result.unproven == ([] if reasons else [(row, MESSAGE)])
@@ -109,8 +107,6 @@ async def test_missed_attempt_after_a_lost_one_is_rejected_or_listed(date_marker
 @pytest.mark.parametrize(
     ("evidence", "match", "status", "reason"),
     [
-        (RivalClaim(Claim("", b"other content")), Match.DIFFERENT, "RJCT", "AM05"),
-        (RivalClaim(Claim("", b"")), Match.UNPROVEN, "PDNG", None),
         (Referral(Remembered(True, ""), False), Match.SAME, "ACSC", None),
         (Referral(LOST, None), Match.UNPROVEN, "PDNG", None),
         (Referral(LOST, False), Match.SAME, "RJCT", "MS03"),
@@ -131,7 +127,7 @@ def resolve_as_unpaid(*attempts):
     """Apply the resolution to the form without a UETR. Its further attempts are unused."""
     ids = list_attempt_ids(DERIVED_ID)
     lookups = dict.fromkeys(ids, Unused()) | dict(zip(ids, attempts, strict=False))
-    return apply_unpaid_resolution(LOST_CLAIM, MESSAGE, DERIVED_ID, lookups)
+    return find_resolution_obstacle(DERIVED_ID, lookups)
 
 
 @pytest.mark.parametrize(
@@ -149,8 +145,7 @@ def test_resolution_waits_while_the_form_without_a_uetr_may_settle(derived):
 
 
 def test_resolution_does_not_hide_that_the_form_without_a_uetr_has_settled():
-    claim = resolve_as_unpaid(PaymentUse(Settlement(1, "")))
-    assert classify_claim(claim, MESSAGE) is Standing.POSSIBLE_COPY
+    assert resolve_as_unpaid(LOST, PaymentUse(Settlement(1, ""))).reason == "AM05"
 
 
 def test_taken_id_alone_is_no_rejection():

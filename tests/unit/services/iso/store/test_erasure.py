@@ -9,9 +9,9 @@ from sqlalchemy import delete
 
 from tallystick.services.iso.delivery.responses import Reply
 from tallystick.services.iso.messages.message_ids import derive_message_key
-from tallystick.services.iso.payment.declared_forms import DeclaredForms
-from tallystick.services.iso.payment.transaction_claims import TransactionClaims
-from tallystick.services.iso.status.claims import build_claim
+from tallystick.services.iso.payment.other_forms import OtherForms
+from tallystick.services.iso.payment.uetr_requirement import UetrRequirement
+from tallystick.services.iso.status.markers import Refusal
 from tallystick.services.iso.store import message_store
 from tallystick.services.personal_data.person_keys import ERASURES
 from tallystick.services.personal_data.tables import ERASED
@@ -156,22 +156,22 @@ class RecordedMarkers(UnusedIds):
     async def look_up(self, ids):
         return {id_: self.uses.get(id_, use) for id_, use in (await super().look_up(ids)).items()}
 
-    async def reserve_unused_ids(self, markers):
+    async def reserve_unused_ids(self, markers, _account):
         self.uses = await super().reserve_unused_ids(markers) | self.uses
         return await self.look_up([marker.id for marker in markers])
 
 
-@pytest.mark.parametrize(("form", "restored"), [("any", "store"), ("txid", "keys")])
-async def test_erased_payment_without_a_claim_is_not_paid_again(gateway, form, restored):
-    ledger, wallet = RecordedMarkers(), SimpleNamespace(now_ms=lambda: 1)
-    forms = DeclaredForms(form, ledger, ledger, 0)
-    claims = TransactionClaims(wallet, ledger, ledger, gateway.database, gateway.vault, forms)
+@pytest.mark.parametrize("restored", ["store", "keys"])
+async def test_erased_payment_without_a_marker_is_not_paid_again(gateway, restored):
+    ledger, wallet = RecordedMarkers(), SimpleNamespace(account=b"")
+    requirement = UetrRequirement(False, wallet, None, ledger)
+    forms = OtherForms(wallet, ledger, ledger, gateway.database, gateway.vault, requirement)
 
-    async def claim(text: str):
+    async def find_obstacle(text: str):
         message = parse_single_message(text)
-        key = derive_message_key(message)
-        row = SimpleNamespace(number=1, key=key, came_ms=0, signed=None, is_resolved_as_paid=None)
-        return (await claims.claim([(row, message)])).get(1)
+        row = SimpleNamespace(number=1, key=derive_message_key(message), is_resolved_as_paid=None)
+        lookups = await ledger.look_up([row.key])
+        return (await forms.find_obstacles([(row, message)], lookups)).get(1)
 
     original, resend = (to_sepa(SUBJECT_PAYMENT, "T-1", uetr) for uetr in (UETR, None))
     await gateway.take(original)
@@ -181,9 +181,9 @@ async def test_erased_payment_without_a_claim_is_not_paid_again(gateway, form, r
         await gateway.database.write(lambda store: store.execute(delete(ERASED)).rowcount)
     else:
         gateway.vault.keys.write(lambda keys: keys.execute(delete(ERASURES)))
-    verdict = await claim(resend)
+    verdict = await find_obstacle(resend)
     assert (verdict.status, verdict.is_unverifiable) == ("PDNG", True)
     unrelated = to_sepa(SUBJECT_PAYMENT, "T-2", None)
-    assert await claim(unrelated) in (None, build_claim(parse_single_message(unrelated)))
-    expected = build_claim(parse_single_message(original))
-    assert [await claim(original), await claim(resend)] == [expected, expected]
+    assert [await find_obstacle(unrelated), await find_obstacle(original)] == [None, None]
+    marker = ledger.uses[derive_message_key(parse_single_message(resend))]
+    assert Refusal.decode_uetr(marker.note) == UETR

@@ -1,0 +1,61 @@
+"""Records `payment_id = "uetr"` on the ledger, so that it applies to every instance and restore.
+
+The flag stops payments without a UETR immediately. Once those that were signed before it have
+expired, a payment with a UETR needs no marker for its `TxId` (`status.other_form`). It then leaves
+no trace of that `TxId` on the ledger, so the flag is permanent.
+"""
+
+from contextlib import suppress
+
+from tallystick.network.wire.errors import Refused
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.iso.payment.payment_lookup import has_account_paid
+from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
+from tallystick.services.iso.status.lookups import Lookup, MarkerUse, Unavailable, Unused
+from tallystick.services.iso.status.markers import UetrFlag
+from tallystick.wallet.client import Wallet
+
+
+class UetrRequirement:
+    """What one instance knows about its bank's `UetrFlag`."""
+
+    def __init__(
+        self, is_configured: bool, wallet: Wallet, books: Books, refusals: RefusalRecorder
+    ) -> None:
+        self._is_configured = is_configured
+        self._wallet = wallet
+        self._books = books
+        self._refusals = refusals
+        self.flag: Lookup | None = None
+        """The flag's lookup, once its id is known to be used."""
+
+    @property
+    def applies(self) -> bool:
+        """Whether the intake refuses a new payment without a UETR."""
+        return self._is_configured or self.flag is not None
+
+    @property
+    def replaces_markers(self) -> bool:
+        """Whether no payment without a UETR can reach the ledger any more."""
+        if not isinstance(self.flag, MarkerUse):
+            return False
+        flag = UetrFlag.decode_note(self.flag.note)
+        # Release 0.6.0 recorded the deadline of ordinary payments, but held ones have a later one.
+        until_ms = max(flag.until_ms, flag.since_ms + self._wallet.terms.max_validity_ms)
+        return flag.until_ms == 0 or self._wallet.now_ms() > until_ms
+
+    def remember(self, lookup: Lookup) -> None:
+        """Keep the flag if this lookup of its id has found it."""
+        if not isinstance(lookup, Unused | Unavailable):
+            self.flag = lookup
+
+    async def record(self) -> None:
+        """Submit the flag if it is configured and missing. A failure only costs markers."""
+        if not self._is_configured or self.flag is not None:
+            return
+        now_ms = self._wallet.now_ms()
+        flag = UetrFlag(now_ms, now_ms + self._wallet.terms.max_validity_ms)
+        with suppress(Refused):  # the books are not ready
+            if not await self._books.run_query(has_account_paid, self._wallet.account):
+                flag = UetrFlag(now_ms, 0)
+        self.remember((await self._refusals.reserve_unused_ids([flag]))[flag.id])
