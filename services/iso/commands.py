@@ -20,7 +20,6 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.payment_details import parse_id
 from tallystick.network.proofs.uetr_ids import (
-    derive_attempt_id,
     derive_payment_id,
     ids_for_uetr,
     list_attempt_ids,
@@ -76,7 +75,7 @@ from tallystick.services.iso.store.unproven_messages import (
     list_unresolved_messages,
     record_resolution,
 )
-from tallystick.services.personal_data.vault import open_vault
+from tallystick.services.personal_data.vault import Vault, open_vault
 from tallystick.services.runtime.books_config import BooksConfig
 from tallystick.services.runtime.books_config import load_config as load_books
 from tallystick.services.runtime.books_database import open_books
@@ -246,32 +245,24 @@ class GatewayAdmin:
             )
 
     async def _check_other_form(self, row: MessageRow) -> None:
-        """Raise `Refused` if a message that adds or drops this one's UETR may settle."""
+        """Raise `Refused` if a message that adds or drops this one's UETR has settled, or may."""
+        read = self.books.database.read
         with closing(open_vault(self.config, self.settings.books)) as vault:
             message = next((message for _, message in decrypt_intact_rows(vault, [row])), None)
             if message is None or not (uetr := derive_transaction_uetr(message.content)):
                 return
-            read = self.books.database.read
-            others = await read(find_payments_with_uetr, vault, MESSAGES, [message])
-        if others is None:
-            raise bad_field_error("the gateway is still indexing its messages; try again later")
-        derived_id = derive_payment_id(message.name, uetr)
-        first_ids: set[bytes] = {derived_id}
-        if lacks_uetr(message):
-            first_ids = {
-                derive_attempt_id(key, 1)
-                for key, other in others.items()
-                if parse_uetr_id(key) and has_same_content(remove_uetr_element(other), message)
-            }
-        ids = [id_ for first_id in first_ids for id_ in list_attempt_ids(first_id)]
+            derived_id = derive_payment_id(message.name, uetr)
+            copy_ids = await read(_find_copies, vault, message, derived_id)
+        first_ids = copy_ids if lacks_uetr(message) else {derived_id}
+        ids = list({id_ for first_id in first_ids for id_ in list_attempt_ids(first_id)})
         await self._check_lost_attempts([*ids, TransactionClaim.derive_id(derived_id)])
-        stored = await self.books.database.read(find_messages, ids)
+        stored = await read(find_messages, ids)
         # The gateway stops an unsigned form when it processes this message, unless that has ended.
         states = {State.SIGNED, State.RELEASED} if row.state is State.ENDED else {State.SIGNED}
         open_ids = {id_ for id_, other in stored.items() if other.state in states}
         for id_, lookup in (await self._look_up_ids(ids)).items():
-            if lacks_uetr(message) and is_settled_payment(lookup):
-                raise bad_field_error("the same payment has settled with a UETR; use --paid")
+            if id_ in copy_ids and is_settled_payment(lookup):
+                raise bad_field_error("the same payment has settled in its other form; use --paid")
             if is_undecided(lookup) or (id_ in open_ids and isinstance(lookup, Unused)):
                 raise bad_field_error(
                     "cannot resolve the message as not paid, because another payment with its TxId "
@@ -382,6 +373,23 @@ def _describe_message(row: MessageRow, message: Message) -> UnresolvedMessage:
         details.ids.end_to_end,
         row.came_ms,
     )
+
+
+def _find_copies(
+    connection: Connection, vault: Vault, message: Message, derived_id: bytes
+) -> set[bytes]:
+    """Return the ledger ids of the stored messages that only add or drop a message's UETR."""
+    if (others := find_payments_with_uetr(connection, vault, MESSAGES, [message])) is None:
+        raise bad_field_error("the gateway is still indexing its messages; try again later")
+    if not lacks_uetr(message):
+        rows = list(find_messages(connection, list_attempt_ids(derived_id)).values())
+        others = {row.key: other for row, other in decrypt_intact_rows(vault, rows) if other}
+    content = remove_uetr_element(message)
+    return {
+        key
+        for key, other in others.items()
+        if parse_uetr_id(key) and has_same_content(remove_uetr_element(other), content)
+    }
 
 
 def _parse_payment_ids(payment: str) -> list[bytes]:

@@ -1,4 +1,4 @@
-"""Searches every combination of lost blocks around a payment's attempts and a recorded AM05.
+"""Searches every combination of lost blocks around a payment's attempts.
 
 `gateway_spec` orders the events, but loses all blocks at once. Here the history is fixed, and each
 lookup fails on its own. The operator is truthful, except about later attempts.
@@ -12,7 +12,7 @@ import pytest
 
 from tallystick.network.proofs.uetr_ids import list_attempt_ids
 from tallystick.services.iso.status import attempts, comparison
-from tallystick.services.iso.status.comparison import Evidence, OtherUses, Rival
+from tallystick.services.iso.status.comparison import Evidence, Rival
 from tallystick.services.iso.status.lookups import (
     Foreign,
     MarkerUse,
@@ -28,7 +28,7 @@ from tests.spec.gateway_spec import HELD, MISSED_DATE, Order, build_message, der
 IDS = list_attempt_ids(derive_ids(Order()).own)[:3]
 DAYS = [date(2031, 1, day) for day in (6, 7, 8)]
 PAID, MISSED = PaymentUse(Settlement(1, "")), PaymentUse(MISSED_DATE)
-DUPLICATE, REFUSED = (MarkerUse(Refusal(IDS[0], code).note) for code in ("AM05", "AC01"))
+REFUSED = MarkerUse(Refusal(IDS[0], "AC01").note)
 
 
 def list_views(use):
@@ -74,26 +74,6 @@ def iter_attempt_failures():
                 yield f"false {status.status}"
 
 
-def iter_duplicate_failures():
-    """Each world has what the gateway can see, and whether a refund would be a second payout."""
-    nothing = OtherUses(False, Unused(), False)
-    provably_unpaid = [nothing, nothing._replace(derived=DUPLICATE)]
-    worlds = [(uses, False) for uses in provably_unpaid]
-    derived = [*list_views(PAID), *list_views(REFUSED), PaymentUse(HELD), Unused(), DUPLICATE]
-    for values in product((False, True), derived, (False, True)):
-        if (uses := OtherUses(*values)) not in provably_unpaid:
-            worlds += [(uses, False), (uses, True)]  # the use may have been for another message
-    for (uses, is_paid), lookup in product(worlds, [*list_views(DUPLICATE), Unused(), PAID]):
-        for resolution in None, is_paid:
-            evidence = Evidence(lookup, is_resolved_as_paid=resolution)
-            status = comparison.correct_duplicate_status(evidence, uses)
-            if status and (is_paid or lookup != DUPLICATE):
-                yield "false RJCT"
-            is_known_unpaid = resolution is False or uses in provably_unpaid
-            if not status and lookup == DUPLICATE and is_known_unpaid:
-                yield "no end"
-
-
 def iter_resolution_failures():
     """The first attempt is lost, and an operator says "not paid" whatever became of the others."""
     uses = PAID, PaymentUse(HELD), MISSED, REFUSED, Unused()
@@ -127,7 +107,6 @@ def iter_dated_request_failures():
 def find_failures():
     return {
         *iter_attempt_failures(),
-        *iter_duplicate_failures(),
         *iter_resolution_failures(),
         *iter_dated_request_failures(),
     }
@@ -153,14 +132,6 @@ def take_resolved_for_unpaid(rejection, lookup, resolution):
     return rejection, lookup, None if resolution is None else False
 
 
-def ignore_derived_id(evidence, uses):
-    return evidence, uses._replace(derived=Unused())
-
-
-def ignore_resolution(evidence, uses):
-    return replace(evidence, is_resolved_as_paid=None), uses
-
-
 def trust_operator(_, has_open_message):
     return (), has_open_message
 
@@ -184,8 +155,6 @@ def take_lost_date_for_missed(rejection, day, marker, _):
         (attempts, "follow_attempt", wait_for_lost_date, "no end"),
         (attempts, "confirm_rejection", trust_earlier_lookup, "false RJCT"),
         (attempts, "confirm_rejection", take_resolved_for_unpaid, "false RJCT"),
-        (comparison, "correct_duplicate_status", ignore_derived_id, "false RJCT"),
-        (comparison, "correct_duplicate_status", ignore_resolution, "no end"),
         (attempts, "find_unpaid_objection", trust_operator, "false RJCT"),
         (attempts, "find_unpaid_objection", take_unknown_for_unused, "false RJCT"),
         (attempts, "find_dated_status", ignore_stored_dates, "no end"),

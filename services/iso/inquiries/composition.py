@@ -27,7 +27,7 @@ def build_inquiry_handler(
     """Return the handler, and have `responses` confirm stored statuses before it repeats them."""
     books, bank, writer = reporter.books, reporter.bank, reporter.by
     vault, wallet = incoming.offers.vault, ledger.wallet
-    statuses = StoredStatuses(vault, responses, ledger, processor, books, reporter.bank)
+    statuses = StoredStatuses(vault, responses, ledger, processor, books)
     responses.find_corrections = statuses.find_corrections
 
     def create_finder() -> PaymentFinder:

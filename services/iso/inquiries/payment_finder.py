@@ -87,9 +87,6 @@ class PaymentFinder:
             message = await self.reads.messages.get(row)
             if message and (status := await self.forms.stop(message)) and not status.is_final:
                 return FoundPayment(b"", _OUTCOME_UNKNOWN, None, "PDCR")
-        if payment and payment.row and defers_to_id(payment.verdict):
-            correction = await self.reads.correct_duplicate(payment.row)
-            return payment._replace(verdict=correction or payment.verdict)
         if payment and payment.key and payment.row is None and payment.verdict.status == REJECTED:
             is_recalled = payment.verdict.reason == RECALLED.reason
             is_resolved = payment.duplicate and payment.duplicate.is_resolved_as_paid is False

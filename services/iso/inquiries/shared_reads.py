@@ -26,7 +26,7 @@ from tallystick.services.iso.payment.ledger_components import Ledger
 from tallystick.services.iso.payment.payment_attempts import needs_attempt_assignment
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
-from tallystick.services.iso.status.lookups import MarkerUse, Unused
+from tallystick.services.iso.status.lookups import Unused
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import SharedLookup
 from tallystick.services.iso.store.message_store import MessageRow
@@ -65,13 +65,6 @@ class SharedReads:
     async def may_have_lost_hits(self) -> bool:
         """Return whether a restore may have lost an undecided hit."""
         return bool(await self._database.read(read_restored_ms))
-
-    async def correct_duplicate(self, row: MessageRow) -> Verdict | None:
-        """See `StoredStatuses.correct_duplicate`."""
-        message, lookup = await self.messages.get(row), await self.ledger_ids.get(row.key)
-        if message is None or not isinstance(lookup, MarkerUse):
-            return None
-        return await self._stored_statuses.correct_duplicate((row, message), lookup)
 
     async def list_unpaid_dates(self, id_: bytes, holder: MessageRow | None) -> list[date]:
         """Return the value dates of an attempt's message and of those resolved as unpaid."""

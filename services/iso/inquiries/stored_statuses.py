@@ -15,8 +15,6 @@ import structlog
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.status_writer import parse_status
-from tallystick.network.proofs.uetr_ids import derive_payment_id
-from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.database.read_snapshot import Books
@@ -35,20 +33,16 @@ from tallystick.services.iso.messages.payment_status import (
     SETTLED,
     Verdict,
 )
-from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
 from tallystick.services.iso.payment.ledger_components import Ledger
 from tallystick.services.iso.payment.ledger_status import Candidate
-from tallystick.services.iso.payment.payment_lookup import may_bank_have_paid
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
 from tallystick.services.iso.screening.refund_gate import RefundGate
 from tallystick.services.iso.status.comparison import (
     Evidence,
     Match,
-    OtherUses,
     Rival,
     compare_message,
-    correct_duplicate_status,
 )
 from tallystick.services.iso.status.lookups import (
     Lookup,
@@ -95,7 +89,6 @@ class StoredStatuses:
     ledger: Ledger
     processor: PaymentProcessor
     books: Books
-    bank: int
 
     async def find_corrections(self, rows: Sequence[MessageRow]) -> list[StatusUpdate]:
         """Return the status to report for each payment whose final response is not confirmed."""
@@ -130,34 +123,6 @@ class StoredStatuses:
                 self.answers.metrics.damaged_records.inc()
             statuses.append(CheckedStatus((row, message), verdict, is_confirmed))
         return await _apply_refund_rule(self.processor.refunds, statuses, responses)
-
-    async def correct_duplicate(self, payment: PaymentWithRow, lookup: Lookup) -> Verdict | None:
-        """Return a rejection if a message has an AM05 without a payment."""
-        row, message = payment
-        account = self.ledger.wallet.account
-        try:
-            may_be_paid = await self.books.run_query(
-                may_bank_have_paid, self.bank, account, row.key
-            )
-        except Refused:  # the books are not ready
-            return None
-        uses = OtherUses(
-            # A payment with a UETR may have left no marker, and a signed one may predate them.
-            may_have_unclaimed_form=lacks_uetr(message) or row.signed is not None,
-            derived=await self._look_up_derived_id(message),
-            may_bank_have_paid=may_be_paid,
-        )
-        evidence = Evidence(lookup, is_resolved_as_paid=row.is_resolved_as_paid)
-        if (verdict := correct_duplicate_status(evidence, uses)) is None:
-            return None
-        return (await self.processor.refunds.withhold([payment], {row.number: verdict}))[row.number]
-
-    async def _look_up_derived_id(self, message: Message) -> Lookup:
-        """Look up the message's form without a UETR, which needs a `TxId`."""
-        if (uetr := derive_transaction_uetr(message.content)) is None:
-            return Unused()
-        id_ = derive_payment_id(message.name, uetr)
-        return (await self.ledger.before.look_up([id_]))[id_]
 
     async def _fetch_statuses(
         self, payments: Sequence[PaymentWithRow], stored: StatusesByMessage

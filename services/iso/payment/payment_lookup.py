@@ -163,25 +163,6 @@ def find_indexed_uses(
     return {id_: IdUse(*columns) for id_, *columns in reversed(rows)}
 
 
-def may_bank_have_paid(snapshot: ReadSnapshot, bank: int, account: bytes, id_: bytes) -> bool:
-    """Return whether any account of a bank may have paid an id that `account` has refused.
-
-    It has not if the books are complete up to that refusal, and every use of the id has failed.
-    """
-    if snapshot.gaps or find_indexed_use(snapshot, account, id_) is None:
-        return True
-    payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts.c
-    ids = list_attempt_ids(id_)
-    query = select(payments.position).where(
-        payments.id_end.in_({id_suffix(attempt_id) for attempt_id in ids}),
-        payments.id.in_(ids),
-        payments.status.not_in([int(Status.REJECTED), int(Status.EXPIRED)]),
-        accounts.number == payments.payer,
-        accounts.participant == bank,
-    )
-    return snapshot.connection.scalar(query.limit(1)) is not None
-
-
 def has_account_paid(snapshot: ReadSnapshot, account: bytes) -> bool:
     """Return whether an account may have submitted any payment or marker."""
     payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts.c

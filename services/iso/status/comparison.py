@@ -29,7 +29,6 @@ from tallystick.services.iso.status.lookups import (
     Settlement,
     Unavailable,
     Unused,
-    get_note,
 )
 from tallystick.services.iso.status.markers import Refusal
 
@@ -113,17 +112,6 @@ class Referral:
     lookup: Lookup | None
     """None if the AM05 points to no transaction with the message's own id."""
     is_resolved_as_paid: bool | None
-
-
-class OtherUses(NamedTuple):
-    """Where else a message may have been paid, if the gateway's account has refused its id."""
-
-    may_have_unclaimed_form: bool
-    """Whether it may have been paid in a form that no marker reveals."""
-    derived: Lookup
-    """The lookup of the id that it has without its UETR."""
-    may_bank_have_paid: bool
-    """Whether any account of the bank may have paid an attempt."""
 
 
 class Comparison(NamedTuple):
@@ -295,21 +283,6 @@ def find_inquiry_status(
     if defers_to_id(verdict) and not isinstance(lookup, Unused | MarkerUse):
         return compare_message(Referral(lookup, is_resolved_as_paid)).verdict
     return None
-
-
-def correct_duplicate_status(evidence: Evidence, uses: OtherUses) -> Verdict | None:
-    """Return the answer to a status request for an id whose recorded AM05 points to no payment.
-
-    The marker proves that the gateway's account has not paid the id. A rejection of the derived id
-    also counts as a use, because the hub may have refunded it.
-    """
-    if Refusal.decode_note(get_note(evidence.lookup)) != DUPLICATE_UETR:
-        return None
-    may_be_paid = evidence.is_resolved_as_paid
-    if may_be_paid is None:
-        is_unused = isinstance(uses.derived, Unused) or defers_to_id(get_id_status(uses.derived))
-        may_be_paid = uses.may_have_unclaimed_form or uses.may_bank_have_paid or not is_unused
-    return None if may_be_paid else NEITHER_PAID
 
 
 def has_failed(lookup: Lookup) -> bool:

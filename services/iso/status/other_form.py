@@ -40,8 +40,8 @@ _UETR_REQUIRED: Final = Verdict(
     'This bank has declared payment_id = "uetr", which is permanent. Resend the payment with its '
     "UETR.",
     is_waiting=True,
-    is_unverifiable=True,
 )
+"""No operator can resolve it, because its other form may be paid without a marker."""
 _ORIGINAL_ERASED: Final = Verdict(
     PENDING,
     None,

@@ -441,7 +441,7 @@ async def test_resend_that_adds_or_drops_uetr_is_paid_once(
             # Neither form of the recall may cancel the resend in place of the settled payment.
             recalls = sepa_about(RECALL, txid), about(uetr, RECALL)
             statuses = await hub.answers(sepa_payment(txid, second), *recalls)
-            assert statuses == (["AM05", "PDCR", "RJCR NARR"])
+            assert {*statuses, *await hub.process_messages()} == {"AM05", "PDCR", "RJCR NARR"}
             assert await hub.answers(about(uetr, STATUS)) == ["PDNG" if adds_uetr else "ACSC"]
             status = await hub.answers(sepa_about(STATUS, txid))
             assert status == ["ACSC" if adds_uetr or folder == gateway_dir else "PDNG"]

@@ -74,7 +74,7 @@ def build_payments(count: int, has_transaction_ids: bool = False) -> list[str]:
     return texts
 
 
-async def measure_batch(hub, post, folder: Path, texts: list[str]):
+async def measure_batch(hub, post, folder: Path, texts: list[str], status="<TxSts>ACSC<"):
     keys, endpoints = hub.gateway.worker._parts.vault, hub.gateway.monitor.wallet.endpoints
     exchange, build_message = endpoints.exchange, messages._build_message
 
@@ -90,7 +90,7 @@ async def measure_batch(hub, post, folder: Path, texts: list[str]):
     with count_work(hub.database, keys, folder) as work, pytest.MonkeyPatch.context() as patch:
         patch.setattr(endpoints, "exchange", count_request)
         patch.setattr(messages, "_build_message", count_parse)
-        assert (await post(*texts)).count("<TxSts>ACSC<") == len(texts)
+        assert (await post(*texts)).count(status) == len(texts)
     return work
 
 
@@ -152,7 +152,7 @@ async def test_marker_adds_two_requests_and_a_copy_has_no_effect(payer, tmp_path
         assert work.counts["node requests"] == PER_BATCH["node requests"] + 2, work.describe()
         assert work.counts["reads"] == PER_BATCH["reads"]
         copy = re.sub("<UETR>.*</UETR>", "", texts[0])
-        work = await measure_batch(hub, post, tmp_path, [copy])
+        work = await measure_batch(hub, post, tmp_path, [copy], "<RjctgPtyRsn>AM05<")
         assert "store_signed" not in work.describe()
         assert "/v1/transactions" not in work.describe()
 

@@ -177,14 +177,16 @@ async def test_later_attempt_that_is_found_again_does_not_pay_a_refunded_payment
     assert await fetch_payee_balance(net) == before
 
 
+@pytest.mark.parametrize("adds_uetr", [False, True])
 async def test_copy_of_a_settled_payment_cannot_be_resolved_as_not_paid(
-    net, new_gateway_dir, txid, uetr
+    net, new_gateway_dir, txid, uetr, adds_uetr
 ):
+    first, second = (None, uetr) if adds_uetr else (uetr, None)
     async with run_gateway(new_gateway_dir()) as hub:
-        assert await hub.answers(sepa_payment(txid, uetr)) == ["ACSC"]
-        assert await hub.answers(sepa_payment(txid)) == ["AM05"]
-        with pytest.raises(Refused, match="has settled with a UETR"):
-            await hub.resolve(derive_ids(txid)[0], is_paid=False)
+        assert await hub.answers(sepa_payment(txid, first)) == ["ACSC"]
+        assert await hub.answers(sepa_payment(txid, second)) == ["AM05"]
+        with pytest.raises(Refused, match="has settled in its other form"):
+            await hub.resolve(second or derive_ids(txid)[0], is_paid=False)
 
 
 @pytest.mark.parametrize("adds_uetr", [False, True])

@@ -55,7 +55,9 @@ def earlier_python(tmp_path_factory) -> str:
 
 
 def run_to_failure(*command: str) -> str:
-    result = subprocess.run(command, input="", capture_output=True, text=True, timeout=TIMEOUT_S)
+    result = subprocess.run(
+        command, input="", capture_output=True, text=True, timeout=TIMEOUT_S, check=False
+    )
     assert result.returncode != 0
     return " ".join((result.stdout + result.stderr).split())
 

@@ -12,13 +12,11 @@ from tallystick.network.proofs.uetr_ids import (
 )
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.database.tables.gateway import State
-from tallystick.services.iso.inquiries.stored_statuses import StoredStatuses
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.messages.payment_status import Verdict, ledger_rejection_status
 from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr
 from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
 from tallystick.services.iso.status.comparison import (
-    NEITHER_PAID,
     Evidence,
     Match,
     Referral,
@@ -44,36 +42,11 @@ MESSAGE = parse_single_message(
 )
 KEY = derive_message_key(MESSAGE)
 DERIVED_ID = derive_payment_id(MESSAGE.name, derive_transaction_uetr(MESSAGE.content))
-DUPLICATE = MarkerUse(Refusal(KEY, "AM05").note)
 LOST, MISSED_DATE = Remembered(False, ""), Verdict("RJCT", "ED05")
 
 
 def build_row(key: bytes, is_paid: bool | None) -> MessageRow:
     return MessageRow(1, key, MESSAGE.name, State.ENDED, b"", b"", None, 0, 0, is_paid)
-
-
-@pytest.mark.parametrize(
-    ("other_form", "is_paid", "correction"),
-    [
-        (Unused(), None, NEITHER_PAID),
-        (DUPLICATE, None, NEITHER_PAID),
-        (Unused(), True, None),
-        (Remembered(True, ""), None, None),
-        (Unavailable(""), None, None),
-        (MarkerUse(Refusal(KEY, "AC01").note), None, None),
-        (Remembered(False, ""), False, NEITHER_PAID),
-    ],
-)
-async def test_am05_allows_no_refund_if_another_id_may_have_been_used(
-    other_form, is_paid, correction
-):
-    ledger, processor, books = AsyncMock(), AsyncMock(), AsyncMock()
-    ledger.before.look_up.side_effect = lambda ids: dict.fromkeys(ids, other_form)
-    processor.refunds.withhold.side_effect = lambda _, verdicts: verdicts
-    books.run_query.return_value = False  # no account has paid the message's own id
-    statuses = StoredStatuses(None, None, ledger, processor, books, 1)
-    payment = build_row(KEY, is_paid), MESSAGE
-    assert await statuses.correct_duplicate(payment, DUPLICATE) == correction
 
 
 @pytest.mark.parametrize(("is_paid", "reason"), [(True, "AM05"), (False, "MS03")])

@@ -56,7 +56,7 @@ def build_old_claim(id_: bytes) -> MarkerUse:
         (WITHOUT, {"stored_uetr": UETR, "flag": LOST}, ASSIGNMENT),
         (WITHOUT, {"is_store_indexed": False}, "PDNG"),
         (WITHOUT, {"is_erased": True}, "operator"),
-        (WITHOUT, {"flag": LOST}, "operator"),
+        (WITHOUT, {"flag": LOST}, "PDNG"),
         (WITHOUT, {"flag": FAILED}, "PDNG"),
     ],
 )
