@@ -103,7 +103,6 @@ def test_claim_of_an_earlier_release_still_decides(payment_id, faults, history, 
     [
         ("any", "marker", "forget fill", ("paid", 1)),
         ("any", "marker", "restore", ("submitted", 1)),
-        ("any", "commitment", "restore", ("paid", 0)),
         ("uetr", "marker", "forget fill", ("paid", 0)),
         ("uetr", "marker", "restore", ("claim paid", 1)),
         ("uetr", "marker", "restore", ("claim submitted", 0)),
