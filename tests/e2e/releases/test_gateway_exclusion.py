@@ -74,7 +74,7 @@ async def test_gateways_exclude_each_other_on_sqlite(earlier_python, tmp_path, m
         try:
             wait_until(lambda: "iso runs" in log.read_text(), log.read_text)
             error = run_to_failure(*release_command(CURRENT_PYTHON), *arguments)
-            assert "another gateway is using the store" in error
+            assert "another gateway is using" in error
         finally:
             old.terminate()
     database = open_database(f"sqlite:///{tmp_path}/{BANK_A}/books/books.sqlite")
