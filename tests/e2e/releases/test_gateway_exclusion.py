@@ -17,16 +17,18 @@ from localnet.releases import (
     unpack_previous_release,
 )
 from localnet.waiting import TIMEOUT_S, wait_until, wait_until_async
+from recorded_costs import ROOT
 from tallystick.common.errors import OperationalError
 from tallystick.services.database.migration_runner import has_pending_migrations, migrate
 from tallystick.services.sql.connections import open_database
 from tests.books.postgres import server
-from tests.e2e.releases.test_released_data import BANK_A, RELEASED, reassign_ports
+from tests.e2e.releases.archive_ports import reassign_ports
 
 __all__ = ["server"]
 pytestmark = [pytest.mark.allow_lag, pytest.mark.real_timeouts]
 
-ARCHIVE = RELEASED / "8afff9c/level-10.tar.xz"
+ARCHIVE = ROOT.parent / "shared/released/8afff9c/level-10.tar.xz"
+BANK_A = "parties/bank-a"
 NEWER_SCHEMA = "migrated by a newer release"
 OPEN_STORE = """
 import asyncio, sys

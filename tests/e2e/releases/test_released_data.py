@@ -17,12 +17,13 @@ from uuid import uuid4
 import pytest
 from typer.testing import CliRunner
 
-from localnet.network import BOOKS, LocalNetwork, find_free_ports, tallystick_command
+from localnet.network import BOOKS, LocalNetwork, tallystick_command
 from localnet.waiting import TIMEOUT_S, wait_until
 from recorded_costs import ROOT
 from tallystick.__main__ import app
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
+from tests.e2e.releases.archive_ports import reassign_ports
 from tests.selection import mark_long_after
 
 RELEASED = ROOT.parent / "shared" / "released"
@@ -47,7 +48,6 @@ DEFAULT_TOKENS = {
     for bank in ("central-bank", "bank-a")
 } | {"tokens/books.jwt": ". --subject books --scope read:all"}
 """The arguments of `network token` by file, for the archives that do not list theirs."""
-PORT_COUNT = 20
 
 
 def run(command: str, codes=(0,)) -> str:
@@ -173,24 +173,6 @@ class ArchivedNetwork(LocalNetwork):
             lambda: all(self.status(name)["height"] >= payment["height"] for name in self.running),
             "a server does not have the payment's block",
         )
-
-
-def reassign_ports(folder: Path, old_base_port: int) -> None:
-    """Reassign the network's ports to ones that are free on this machine."""
-    new_base_port = int(os.environ.get("TALLYSTICK_TEST_PORT", "0")) or find_free_ports(PORT_COUNT)
-
-    def shift_port(number: re.Match[str]) -> str:
-        port = int(number[0])
-        return (
-            str(port - old_base_port + new_base_port)
-            if old_base_port <= port < old_base_port + PORT_COUNT
-            else number[0]
-        )
-
-    settings = (f"{name}.toml" for name in ("node", "books", "bank", "iso", "fraud"))
-    for name in ("network.json", "setup-state.json", *settings):
-        for path in folder.rglob(name):
-            path.write_text(re.sub(r"\b\d{5}\b", shift_port, path.read_text()))
 
 
 def run_upgrade_step(folder: Path, archive: str) -> None:
