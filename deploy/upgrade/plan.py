@@ -38,6 +38,15 @@ HUB_CHANGES: Final = (
         "A pacs.004 for a credit that the hub has not received gets an admi.002, and its file is not "
         "stored. It got PDNG before. The hub must send it again once it has the credit."
     ),
+    (
+        "A resend that adds or drops the UETR gets an admi.002 with AM05, instead of its original's "
+        "status. The hub must request that status with the id that the text names."
+    ),
+    (
+        "A pacs.028 for an AM05 that 0.5.0 or earlier recorded for an unpaid payment gets PDNG "
+        "instead of RJCT NARR, until an operator runs `iso resolve`."
+    ),
+    'payment_id = "txid" no longer refuses a payment with a UETR.',
 )
 """What this release changes for every payment hub. The changelog has the same table."""
 

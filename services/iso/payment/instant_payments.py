@@ -13,8 +13,6 @@ import structlog
 
 from tallystick.network.iso20022.instant_fields import FEDNOW, INSTANT, has_local_instrument
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.wire.transactions import Transfer
-from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.iso.delivery.offer_sender import OfferSender
 from tallystick.services.iso.messages import instant_terms
 from tallystick.services.iso.metrics import GatewayMetrics
@@ -22,6 +20,7 @@ from tallystick.services.iso.payment.answer_groups import Answers, AnswerSource
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, Report, StatusesByMessage
 from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
+from tallystick.services.iso.store.instant_rows import has_instant_deadline
 from tallystick.services.iso.store.message_store import MessageRow
 from tallystick.wallet.core.signed_transaction import Signed
 
@@ -42,9 +41,7 @@ class InstantPayments:
 
     def has_deadline(self, row: MessageRow, message: Message) -> bool:
         """Like `is_instant`. A signed payment keeps its form if the setting changes."""
-        if row.signed is None or not instant_terms.is_instant(message):
-            return self.is_instant(message)
-        return isinstance(signed := decode(row.signed), Transfer) and signed.settle_by_ms > 0
+        return has_instant_deadline(row, message, self.is_enabled)
 
     def warn_if_disabled(self, payments: Sequence[RoutedPayment]) -> None:
         """Log the instant payments that are about to be paid without a deadline."""
