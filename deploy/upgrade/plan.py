@@ -63,6 +63,15 @@ HUB_CHANGES: Final = (
         "A pain.001 order without a UETR gets RJCT DU03 if an order in another file has the same "
         "accounts, EndToEndId, amount and date, and was not rejected. It was paid before."
     ),
+    (
+        "A resend that adds or drops the UETR gets an admi.002 with AM05, instead of its original's "
+        "status. The hub must request that status with the id that the text names."
+    ),
+    (
+        "A pacs.028 for an AM05 that 0.5.0 or earlier recorded for an unpaid payment gets PDNG "
+        "instead of RJCT NARR, until an operator runs `iso resolve`."
+    ),
+    'payment_id = "txid" no longer refuses a payment with a UETR.',
 )
 """What this release changes for every payment hub. The changelog has the same table."""
 

@@ -27,13 +27,13 @@ def build_inquiry_handler(
     """Return the handler, and have `responses` confirm stored statuses before it repeats them."""
     books, bank, writer = reporter.books, reporter.bank, reporter.by
     vault, wallet = incoming.offers.vault, ledger.wallet
-    statuses = StoredStatuses(vault, responses, ledger, processor, books, reporter.bank)
+    statuses = StoredStatuses(vault, responses, ledger, processor, books)
     responses.find_corrections = statuses.find_corrections
 
     def create_finder() -> PaymentFinder:
         """Each finder batches its own reads, so that no recall waits for status requests."""
         reads = SharedReads(books.database, vault, statuses, ledger, processor)
-        return PaymentFinder(reads, ledger.transactions.forms)
+        return PaymentFinder(reads, ledger.forms)
 
     received = ReceivedStatuses(vault, bank, writer.agent)
     finder = create_finder()
