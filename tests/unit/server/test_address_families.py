@@ -16,7 +16,7 @@ import asyncio, socket, sys
 from dataclasses import replace
 from pathlib import Path
 import uvloop
-from localnet.gateway import LocalGateway
+from localnet.gateway import LocalGateway, set_up_gateways
 from localnet.network import LocalNetwork
 from prometheus_client import CollectorRegistry
 from tallystick.deploy.validator.node_query import query_node
@@ -65,7 +65,6 @@ async def check_gateway(source, token):
 
 uvloop.run(check_health_server())
 with running_network(folder, members=2) as network:
-    network.raise_to_latest_level()  # a wallet sends transactions, and the peers order them
     config = load_config(folder / "nodes/bank-a/node.toml")
     assert config.api_host == loopbacks[0]
     for host in ("::", "127.0.0.1"):
@@ -74,9 +73,9 @@ with running_network(folder, members=2) as network:
     with network.blocking_wallet("bank-a") as wallet:
         wallet.history()
     uvloop.run(check_web3(folder / "books/books.toml"))
-    gateway = LocalGateway(LocalNetwork(folder), "bank-a", passes=False, port=7002)
-    gateway.create_config()
-    uvloop.run(check_gateway(gateway.config, folder / "tokens/bank-a.jwt"))
+    gateway = LocalGateway(LocalNetwork(folder), "bank-a", port=7002)
+    set_up_gateways(gateway)
+    uvloop.run(check_gateway(gateway.config, gateway.folder / "hub.jwt"))
 """
 
 

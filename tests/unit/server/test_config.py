@@ -28,6 +28,10 @@ def path_settings(*names: str) -> str:
 
 
 NODE = path_settings("genesis", "tls_key", "tls_certificate", "vote_key", "guard", "data")
+SWITCHES = "".join(
+    f"{name} = true\n"
+    for name in ("safe_refunds", "hold_back_hits", "request_approval", "may_wait")
+)
 SERVERS = {
     "node": ServerCase(
         lambda path: node.load_config(path, files=False),
@@ -44,7 +48,7 @@ SERVERS = {
     ),
     "iso": ServerCase(
         iso.load_config,
-        path_settings("books", "keystore", "password", "token") + 'bic = "DEUTDEFF"\n',
+        path_settings("books", "keystore", "password", "token") + SWITCHES + 'bic = "DEUTDEFF"\n',
         "answer_s",
     ),
     "fraud": ServerCase(fraud.load_config, "", "notice_from"),

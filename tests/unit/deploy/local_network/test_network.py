@@ -6,6 +6,7 @@ import stat
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import pytest
 from prometheus_client import CollectorRegistry
@@ -16,6 +17,7 @@ from tallystick.cli.bootstrap.commands import network_app
 from tallystick.cli.node.commands import node_app, observer_app
 from tallystick.common.fallback_tokens import derive_fallback_token, read_unverified_claims
 from tallystick.deploy.credentials.tokens import load_issuer, write_supervisor_issuers
+from tallystick.deploy.local_network import network_folder as network_folder_module
 from tallystick.deploy.local_network.network_init import bank_name
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import Refused
@@ -259,12 +261,14 @@ def test_force_option_is_refused_while_node_is_running(tmp_path: Path) -> None:
     assert RUNNER.invoke(network_app, [*command, "--force"]).exit_code == 0
 
 
-def test_base_port_above_maximum_is_rejected(tmp_path: Path) -> None:
+def test_base_port_above_maximum_is_rejected(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(network_folder_module, "run_validators", MagicMock())  # 26 processes
     folder = tmp_path / "net"
     result = RUNNER.invoke(
         network_app, ["init", str(folder), "--base-port", "65000", "--members", "26"]
     )
     assert result.exit_code == 0
+    assert load_config(folder / "nodes/bank-z/node.toml").api_port <= 65_535
     folder = tmp_path / "other"
     result = RUNNER.invoke(network_app, ["init", str(folder), "--base-port", "65001"])
     assert result.exit_code == 2
