@@ -14,13 +14,13 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import Final
 
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.reformatted_ids import iter_former_references
 from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, line_as_sent, line_for_attempt
-from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import parse_id
 from tallystick.wallet.payment_files.earlier_uses import EarlierUse
 from tallystick.wallet.payment_files.journal import Journal, Key
@@ -59,11 +59,11 @@ async def look_up_lines(
     With `new_payments`, reformatted ids are not searched for.
     """
     lookup = NetworkLookup()
-    outcomes = {
-        key: earlier
-        for key, earlier in (await fetch_outcomes(wallet, lines)).items()
-        if not _belongs_to_earlier_file(wallet, earlier, journal.signed.get(key))
-    }
+    outcomes = await fetch_outcomes(wallet, lines)
+    for line in lines:
+        key = line_key(line)
+        if key in outcomes and _belongs_to_earlier_file(wallet, line, outcomes[key], journal):
+            del outcomes[key]
     new_lines = [line for line in lines if line_key(line) not in outcomes]
     retries = await find_paid_retries(wallet, lines, outcomes)
     for line in lines:
@@ -75,12 +75,18 @@ async def look_up_lines(
     return lookup
 
 
-def _belongs_to_earlier_file(wallet: Wallet, earlier: EarlierUse, signed: Signed | None) -> bool:
+def _belongs_to_earlier_file(
+    wallet: Wallet, line: Line, earlier: EarlierUse, journal: Journal
+) -> bool:
     """Return whether a journaled line was signed to reuse an id that the ledger had freed.
 
     The journals of release 0.6.0 and earlier have such lines for recurring files without a batch
-    name. Last month's payment must not be reported as this line's.
+    name. Last month's payment must not be reported as this line's. An id with a batch name, or a
+    UETR, never recurs.
     """
+    if line.batch_prefix or parse_uetr_id(line.id) is not None:
+        return False
+    signed = journal.signed.get(line_key(line))
     reserved_until_ms = earlier.use.time_ms + 2 * wallet.terms.max_validity_ms
     return signed is not None and signed.valid_until_ms > reserved_until_ms
 

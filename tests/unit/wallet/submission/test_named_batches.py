@@ -94,9 +94,8 @@ def test_file_name_is_free_for_a_batch_once_its_unnamed_records_are_moved(wallet
     assert (code, report["settled_before"], len(wallet_cli.ledger.receipts)) == (0, 0, 2)
 
 
-def test_unfinished_recurring_file_is_not_reported_as_paid(wallet_cli, path, monkeypatch):
-    """Release 0.6.0 signed this month's line under the id that last month's file had used."""
-    pay_file(wallet_cli, path, *UNNAMED)
+def sign_paid_line_again(wallet_cli, monkeypatch):
+    """Journal a new transaction for the only paid line, three days later, for the file june.csv."""
     advance_three_days(monkeypatch)
     network, digester = wallet_cli.network, wallet_cli.network.digester
     (paid,) = wallet_cli.ledger.receipts.values()
@@ -104,6 +103,22 @@ def test_unfinished_recurring_file_is_not_reported_as_paid(wallet_cli, path, mon
     signed = sign_transaction(draft, digester.digest(draft), network.signers[1])
     journal = Journal.open(wallet_cli.folder / "june.csv.journal", digester)
     journal.record_signed([encode_signed(signed, digester)])
+
+
+@pytest.mark.parametrize("id_text", ["0001", UETR])
+def test_named_line_that_was_signed_again_is_reported_as_paid(wallet_cli, id_text, monkeypatch):
+    """A run whose token could not look up old ids has signed it, and a node has refused it."""
+    path = wallet_cli.file(f"{id_text},{wallet_cli.creditor},4.00,USD")
+    pay_file(wallet_cli, path, *MAY)
+    sign_paid_line_again(wallet_cli, monkeypatch)
+    code, report = pay_file(wallet_cli, save_as(path, "", "", "june.csv"), *MAY)
+    assert (code, report["settled_before"], len(wallet_cli.ledger.receipts)) == (0, 1, 1)
+
+
+def test_unfinished_recurring_file_is_not_reported_as_paid(wallet_cli, path, monkeypatch):
+    """Release 0.6.0 signed this month's line under the id that last month's file had used."""
+    pay_file(wallet_cli, path, *UNNAMED)
+    sign_paid_line_again(wallet_cli, monkeypatch)
     report = pay_file(wallet_cli, save_as(path, "", "", "june.csv"), *UNNAMED, "--dry-run")[1]
     assert (report["already_paid"], report["sent_before"]) == (0, 1)
 
