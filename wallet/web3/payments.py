@@ -156,7 +156,11 @@ class Payments:
             await asyncio.wait({send_task}, timeout=RECEIPT_S)
             if not send_task.done():
                 return None
-            sent_payment.send_task = None  # If the task failed, the next request starts a new one.
+            # After a failure, the next request sends again, unless a node has refused the nonce as
+            # used: the next node may lack it and pay twice.
+            error = None if send_task.cancelled() else send_task.exception()
+            if not (isinstance(error, OutcomeUnknown) and is_used_id_error(error)):
+                sent_payment.send_task = None
             outcome = send_task.result()
             if sent_payment.has_caller_id and sent_payment.signed is not None:
                 outcome = await self._wallet.find_original_outcome(
