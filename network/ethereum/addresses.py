@@ -81,7 +81,7 @@ def resolve_payee(directory: Directory, address: bytes) -> Holder:
     """Return the account that receives payments sent to an Ethereum address.
 
     The address must be an account id, or belong to a key that has paid from exactly one of its
-    accounts. Raises `RpcError` otherwise.
+    accounts and has not left it for another. Raises `RpcError` otherwise.
     """
     matches = _list_matches(directory, address)
     written = hex_encoding.format_address(address)
@@ -95,6 +95,11 @@ def resolve_payee(directory: Directory, address: bytes) -> Holder:
     if (payee := _find_used_account(directory, address, matches)) is None:
         raise revert_error(
             f"The key of {written} is not known to have paid from exactly one account. Ask the "
+            "payee for their account id, and use it as the address."
+        )
+    if len(matches) > 1 and payee not in directory.list_spendable_accounts(address):
+        raise revert_error(
+            f"The key of {written} has moved to an account from which it has not paid. Ask the "
             "payee for their account id, and use it as the address."
         )
     return payee

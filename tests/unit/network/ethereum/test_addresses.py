@@ -41,6 +41,14 @@ def test_only_the_account_id_is_payable_without_exactly_one_used_account(holders
     assert resolve_address(reads, KEY) == FIRST
 
 
+def test_key_that_has_moved_to_another_account_is_not_paid_at_its_former_one() -> None:
+    """The key's owner signed for a company, and now has only an account of their own."""
+    used = [(KEY, FIRST)]
+    with pytest.raises(RpcError, match="Ask the payee for their account id"):
+        resolve_payee(FakeReads(holders=[FIRST, SECOND], keys={KEY: [SECOND]}, used=used), KEY)
+    assert resolve_payee(FakeReads(holders=[FIRST], used=used), KEY) == FIRST
+
+
 def test_key_with_too_many_accounts_is_not_payable() -> None:
     holders = [Holder(bytes([0xB0 + index]) * 20, b"") for index in range(MATCHES_MAX + 1)]
     used = [(KEY, holders[0])]
