@@ -8,7 +8,9 @@ from tallystick.network.iso20022.field_formats import FORMATS
 from tallystick.network.iso20022.values import Return
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.proofs.uetr_ids import derive_return_ids
+from tallystick.network.wire.money import asset_decimals
 from tallystick.services.database.queries.current_payments import find_reversals
+from tallystick.services.database.queries.name_lookup import load_assets_by_code
 from tallystick.services.database.queries.payments import get_payment
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.visibility import Viewer
@@ -27,7 +29,7 @@ class ReturnedAmount(NamedTuple):
     """The return and the payee's refunds together."""
     answers_recall: bool
     fee_minor: int
-    """The charges that the return states, if it answers the recall."""
+    """The charges that the return states, in the ledger's units, if it answers the recall."""
 
 
 def find_returned_amount(
@@ -57,12 +59,14 @@ def find_returned_amount(
         and any(reason.code == FOLLOWING_RECALL for reason in message.content.reasons)
     ]
     total_minor = sum(reversal.amount_minor for reversal in reversals)
-    fee_minor = sum(_sum_charges(message.canonical, payment.asset) for message in answers)
+    charges = sum(_sum_charges(message.canonical, payment.asset) for message in answers)
+    exponent = load_assets_by_code(snapshot, [payment.asset])[payment.asset].exponent
+    fee_minor = charges * 10**exponent // 10 ** asset_decimals(payment.asset)
     return ReturnedAmount(total_minor, bool(answers), fee_minor)
 
 
 def _sum_charges(canonical: bytes, currency: str) -> int:
-    """Return the charges that a return states in this currency, in minor units."""
+    """Return the charges that a return states in this currency, in its ISO 4217 minor units."""
     document = fromstring(canonical)  # noqa: S314  # canonical XML has no DTD
     charges = document.iterfind(f"*/{{*}}TxInf/{{*}}ChrgsInf/{{*}}Amt[@Ccy='{currency}']")
     amounts = (parse_amount(charge.text or "", currency, FORMATS["amount"]) for charge in charges)

@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock
 from uuid import uuid4
 
 import pytest
+from msgspec import structs
 from sqlalchemy import update
 
 from tallystick.network.proofs.payment_refs import encode_refund_reference
@@ -21,7 +22,7 @@ from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.messages.recall_parts import split_recall
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.stored_messages import encrypt_messages
-from tests.books.ledgers import ALDER, BIRCH
+from tests.books.ledgers import ALDER, BIRCH, FakeLedger, make_test_genesis
 from tests.unit.network.iso20022.samples import (
     UETR,
     agent_xml,
@@ -59,13 +60,15 @@ async def list_recalled(fake_ledger, birch):
     return sorted(uetr for content in contents for uetr in referenced_uetrs(content))
 
 
-async def pay(fake_ledger, alder, birch, uetr):
+async def pay(fake_ledger, alder, birch, uetr, minor=1250_75):
     accounts = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
     message = parse_single_message(sample_document().replace(UETR, uetr))
     id_ = derive_message_key(message)
-    outbound = make_outbound_payment(fake_ledger, *accounts, payment=id_, message=message)
+    outbound = make_outbound_payment(
+        fake_ledger, *accounts, payment=id_, message=message, amount_minor=minor
+    )
     (root,) = await alder.sender.hand_over(BIRCH, [outbound])
-    fake_ledger.seal(fake_ledger.make_transfer(*accounts, 1250_75, "EUR", id_, payload_root=root))
+    fake_ledger.seal(fake_ledger.make_transfer(*accounts, minor, "EUR", id_, payload_root=root))
     await birch.index_and_deliver()
     return id_
 
@@ -143,6 +146,30 @@ async def test_recall_after_a_partial_return_is_cancelled_only_if_the_rest_is_ba
         assert reply.status == status
         assert b"of 1250.75 EUR was returned" in reply.content
         assert await list_recalled(fake_ledger, birch) == ([UETR] if status == "PDCR" else [])
+
+
+@pytest.mark.parametrize(("fee", "status"), [("1249.75", "CNCL"), ("1249.74", "RJCR")])
+async def test_fee_is_converted_to_the_ledgers_decimal_places(tmp_path, fee, status):
+    genesis = make_test_genesis()
+    assets = tuple(structs.replace(asset, exponent=3) for asset in genesis.assets)
+    ledger = FakeLedger(genesis=structs.replace(genesis, assets=assets))
+    accounts = [ledger.get_root_holder(bank) for bank in (BIRCH, ALDER)]
+    ledger.seal(ledger.make_issue(accounts[1], 1250_750, "EUR"))
+    charge = f'<ChrgsInf><Amt Ccy="EUR">{fee}</Amt>{agent_xml("Agt", "BANKFRPP")}</ChrgsInf>'
+    changes = {"1250.75": "1.00", "AC04": "FOCR", "<InstgAgt>": f"{charge}<InstgAgt>"}
+    message = sample_message("pacs.004.001.09", **changes)
+    recall, return_id = sample_message("camt.056.001.08"), derive_message_key(message)
+    async with open_gateways(tmp_path, ledger, ALDER, BIRCH) as (alder, birch):
+        id_ = await pay(ledger, alder, birch, UETR, 1250_750)
+        row, handler = await store_recall(ledger, alder, recall, [id_])
+        outbound = make_outbound_payment(
+            ledger, *accounts, payment=return_id, message=message, amount_minor=1_000
+        )
+        (root,) = await birch.sender.hand_over(ALDER, [outbound])
+        ledger.seal(ledger.make_transfer(*accounts, 1_000, "EUR", return_id, payload_root=root))
+        await alder.index()
+        (reply,) = (await handler.answer([(row, recall)])).final
+        assert reply.status == status
 
 
 async def test_recall_of_two_payments_omits_the_withheld_one(fake_ledger, tmp_path):
