@@ -4,6 +4,9 @@ Orders without a UETR are identical if they have the same token (`order_tokens`)
 among their own file's orders with that token. An order may be paid only if it has the claim. It
 gets the claim unless an identical order that was not rejected has it, has been signed or answered,
 or arrived earlier. Instances take claims under one lock.
+
+An order with neither a date nor an `EndToEndId` looks the same every week or month, so an answered
+one counts for only `UNDATED_WINDOW_MS` after its arrival.
 """
 
 from bisect import bisect_left
@@ -13,6 +16,10 @@ from typing import Final, NamedTuple
 
 from sqlalchemy import Connection, func, select, update
 
+from tallystick.common.time_units import DAY_MS
+from tallystick.network.iso20022.business_rules import NO_TRANSACTION_IDS
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.values import Initiation
 from tallystick.services.database.tables.gateway import MESSAGES, ORDER_TOKENS, State
 from tallystick.services.iso.messages.message_ids import derive_file_key
 from tallystick.services.iso.messages.payment_status import (
@@ -22,6 +29,7 @@ from tallystick.services.iso.messages.payment_status import (
     Verdict,
     gateway_rejection_status,
 )
+from tallystick.services.iso.messages.queue_terms import NO_DATE
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.message_numbers import get_row_number
 from tallystick.services.iso.store.message_store import EncryptedResponse, MessageRow
@@ -39,6 +47,8 @@ DUPLICATE_ORDER: Final = gateway_rejection_status(
 AWAITS_BACKFILL: Final = Verdict(
     PENDING, None, "The gateway is still indexing the orders that its previous release stored."
 )
+UNDATED_WINDOW_MS: Final = 5 * DAY_MS
+"""Covers a correction after a long weekend, but not the next week's payment."""
 _LOCK: Final = int.from_bytes(b"orders")
 
 
@@ -47,6 +57,8 @@ class _NewOrder(NamedTuple):
     text: str
     file_key: bytes
     position: int
+    since_ms: int
+    """An answered order that arrived before this time is another payment."""
 
 
 class _StoredOrder(NamedTuple):
@@ -55,6 +67,7 @@ class _StoredOrder(NamedTuple):
     position: int
     has_claim: bool
     state: int
+    came_ms: int
 
 
 _OrdersByFile = Mapping[bytes, Sequence[_StoredOrder]]
@@ -71,7 +84,13 @@ def claim_orders(
     """
     # The caller's copy of a scheduled order has its business day in place of the requested date.
     orders = [
-        _NewOrder(row.number, text, derive_file_key(message), message.order)
+        _NewOrder(
+            row.number,
+            text,
+            derive_file_key(message),
+            message.order,
+            row.came_ms - UNDATED_WINDOW_MS if _lacks_date_and_id(message) else 0,
+        )
         for row, message in message_store.decrypt_intact_rows(vault, rows)
         if message is not None and (text := describe_order(message))
     ]
@@ -91,6 +110,14 @@ def claim_orders(
     return dict.fromkeys(losers, DUPLICATE_ORDER)
 
 
+def _lacks_date_and_id(order: Message) -> bool:
+    if not isinstance(content := order.content, Initiation):
+        return False
+    (batch,) = content.batches
+    is_undated = batch.execution.strip().startswith(NO_DATE.isoformat())
+    return is_undated and batch.orders[0].ids.end_to_end in NO_TRANSACTION_IDS
+
+
 def _list_rivals(order: _NewOrder, files: _OrdersByFile) -> list[int]:
     """Return the row numbers of the identical orders that take precedence unless rejected."""
     row_number, own_file = get_row_number(order.number), files.get(order.file_key, ())
@@ -102,6 +129,7 @@ def _list_rivals(order: _NewOrder, files: _OrdersByFile) -> list[int]:
     return [
         rival.row_number
         for rival in identical
+        if rival.state != State.ENDED or rival.came_ms >= order.since_ms
         if rival.has_claim
         or rival.state != State.RELEASED
         or (rival.row_number < row_number and not has_claim)
@@ -115,7 +143,7 @@ def _read_orders(
     text_by_token = vault.fetch_search_tokens(texts, PURPOSE)
     columns = ORDER_TOKENS.c["token", "message", "file_key", "position", "has_claim"]
     query = (
-        select(*columns, MESSAGES.c.state)
+        select(*columns, MESSAGES.c.state, MESSAGES.c.came_ms)
         .join(MESSAGES, MESSAGES.c.number == ORDER_TOKENS.c.message)
         .where(MESSAGES.c.state != int(State.CHECKED))
     )
@@ -123,7 +151,9 @@ def _read_orders(
     # One statement, so that it misses no order whose token a rotation is replacing.
     rows = connection.execute(query.where(ORDER_TOKENS.c.token.in_(text_by_token)))
     for row in sorted(rows, key=lambda row: row.position):
-        order = _StoredOrder(row.message, row.file_key, row.position, row.has_claim, row.state)
+        order = _StoredOrder(
+            row.message, row.file_key, row.position, row.has_claim, row.state, row.came_ms
+        )
         orders[text_by_token[row.token]][order.file_key].append(order)
     return orders
 

@@ -98,6 +98,31 @@ async def test_fields_that_distinguish_orders(gateway, pattern, replacement, exp
     assert await claim(gateway, await store_file(gateway, text)) == [expected]
 
 
+@pytest.mark.parametrize(
+    ("end_to_end_id", "first_status", "days", "expected"),
+    [
+        ("NOTPROVIDED", SETTLED, 4, DUPLICATE_ORDER),
+        ("NOTPROVIDED", SETTLED, 6, None),
+        ("NOTPROVIDED", HELD, 6, DUPLICATE_ORDER),
+        ("INVOICE-7", SETTLED, 31, DUPLICATE_ORDER),
+    ],
+)
+async def test_order_without_a_date_or_an_id_can_recur(
+    gateway, end_to_end_id, first_status, days, expected
+):
+    async def claim_undated(message_id: str) -> list[Verdict | None]:
+        text = build_customer_file(message_id, "1.00").replace(f"<Dt>{DAY}", "<Dt>1999-01-01")
+        text = re.sub("(?<=<EndToEndId>)[^<]*", end_to_end_id, text)
+        return await claim(gateway, await store_file(gateway, text))
+
+    assert await claim_undated("F-1") == [None]
+    gateway.payments.verdict = lambda *_: first_status
+    await gateway.process_due()
+    gateway.now_ms += days * DAY_MS
+    assert await claim_undated("F-2") == [expected]
+    assert await claim_undated("F-3") == [DUPLICATE_ORDER]
+
+
 async def test_identical_orders_within_a_file_are_separate_payments(gateway, monkeypatch):
     monkeypatch.setattr(file_intake, "MESSAGES_PER_TRANSACTION", 2)
     assert await claim_file(gateway, "F-1", "1.00", "1.00") == [None, None]
