@@ -3,6 +3,9 @@
 const DAY_MS = 86_400_000;
 const CLOSE_OFFSET_DAYS_MAX = 7;
 
+/** The date of the day that keeps an asset closed after its calendar's last business day. */
+export const END_DATE = "9999-12-30";
+
 /** Formats the number YYYYMMDD as YYYY-MM-DD. */
 export const formatDate = (date) => String(date).replace(/(....)(..)(..)/, "$1-$2-$3");
 

@@ -2,7 +2,7 @@
 // a different payment than the reader expects, so the rows name every party and amount.
 
 import { toHex } from "./bytes.js";
-import { formatDate } from "./calendar.js";
+import { END_DATE, formatDate } from "./calendar.js";
 import { getPaidLegs, isAuthorization, isDeal, isZero } from "./legs.js";
 import { lookUpReason } from "./reasons.js";
 import { buildFindingRow, formatAmount, labelFindings } from "./values.js";
@@ -161,10 +161,14 @@ const DETAIL_ROW_BUILDERS = {
     ["payer", toHex(payer)],
     ["payment digest", toHex(digest)],
   ],
-  SET_CALENDAR: ({ asset, days }) => [
-    ["asset", asset],
-    ["business days", days.map(({ date }) => formatDate(date)).join(", ") || "none"],
-  ],
+  SET_CALENDAR: ({ asset, days }) => {
+    const dates = days.map(({ date }) => formatDate(date));
+    return [
+      ["asset", asset],
+      ["business days", dates.filter((date) => date !== END_DATE).join(", ") || "none"],
+      ["afterwards", dates.includes(END_DATE) ? "closed until the calendar is renewed" : "settles around the clock"],
+    ];
+  },
   EXTEND_DAY: (day) => [
     ["business day", `${formatDate(day.date)}, ${day.asset}`],
     ["customer cut-off", formatTimestamp(day.customer_cutoff_ms)],
