@@ -330,6 +330,8 @@ class ScoringStream:
         """Screen the new payments that may lack a result, before the recorded position passes."""
         if self._screener is not None:
             payments = [payment for payment in payments if payment.position > self._results.until]
+            if payments:
+                await self._screener.load_postponed_lists()
             unscreened = [
                 payment
                 for payment in payments

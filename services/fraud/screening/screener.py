@@ -120,6 +120,19 @@ class Screener:
                     await self._load_lists(versions)
 
     @property
+    def _unloaded_banks(self) -> set[int]:
+        return {version.bank for version in self.status.lists} - self.lists.keys()
+
+    async def load_postponed_lists(self) -> None:
+        """Load the lists that have waited for the check for lost freezes. Raise
+        `OperationalError` if they must still wait.
+        """
+        if self._unloaded_banks:
+            if self.freeze_problem:
+                raise OperationalError(self.freeze_problem)
+            await self.reload_lists()
+
+    @property
     def is_catching_up(self) -> bool:
         """Whether the lists that `catch_up` has found are still loading."""
         return self._catching_up is not None and not self._catching_up.done()
@@ -222,7 +235,7 @@ class Screener:
         """
         results: dict[bytes, ScreeningResult] = {}
         failed = set() if failed is None else failed
-        unloaded_banks = {version.bank for version in self.status.lists} - self.lists.keys()
+        unloaded_banks = self._unloaded_banks
         failed.update(payment.digest for payment in payments if payment.bank in unloaded_banks)
         for bank in {payment.bank for payment in payments} & self.lists.keys():
             bank_payments = [payment for payment in payments if payment.bank == bank]

@@ -1,6 +1,7 @@
 """A payment is clear only if its parties have names, and one without a result is screened later."""
 
 import math
+from contextlib import suppress
 from os import urandom
 from types import SimpleNamespace
 
@@ -15,12 +16,14 @@ from tallystick.services.compliance.stops.orders import confirm_hit
 from tallystick.services.fraud import score_requests, validator_polling
 from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.payment_source import BEFORE_ALL, fetch_payments_after
+from tallystick.services.fraud.score_recorder import ResultBuffer
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
 from tallystick.services.fraud.screening.late_screening import screen_ordered_payments
 from tallystick.services.fraud.screening.list_import import import_list
 from tallystick.services.fraud.screening.party_names import CertifiedName
 from tallystick.services.fraud.screening.screener import Screener
+from tallystick.services.fraud.stream_scorer import ScoringStream
 from tests.books.ledgers import ALDER, BIRCH
 from tests.unit.services.fraud.screening.assessment_bank import env
 from tests.unit.services.fraud.screening.screening_bank import VARNIK
@@ -168,6 +171,22 @@ async def test_only_unscreened_payments_are_screened_retroactively(env):
     for _ in range(2):
         await screen_ordered_payments(env.bank.screener, payments)
     assert await read_payment_alerts(env) == [payments[-1].position]
+
+
+async def test_missed_payment_is_screened_once_the_freezes_are_checked(env):
+    env.fake_ledger.seal(env.fake_ledger.make_transfer(env.payer, env.listed, 2_00))
+    await env.bank.index_new_blocks()
+    screener = Screener(env.bank.books, env.bank.vault, 80)
+    screener.freeze_problem = "no validator responds"
+    await screener.reload_lists()
+    results = ResultBuffer(-1, 7_500, env.bank.vault)
+    stream = ScoringStream(env.bank.books, env.scorer, results, screener=screener)
+    with suppress(OperationalError):
+        await stream.process_next_batch()
+    assert await read_payment_alerts(env) == []
+    screener.freeze_problem = ""  # the stream may run before the lists have been loaded again
+    await stream.process_next_batch()
+    assert len(await read_payment_alerts(env)) == 1
 
 
 async def test_unscreened_payment_is_found_when_payee_is_named_later(env):
