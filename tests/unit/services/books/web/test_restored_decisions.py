@@ -20,6 +20,7 @@ from tallystick.services.compliance.screening.hits import (
     ScreenedParty,
     add_hit,
 )
+from tallystick.services.compliance.stops.worker import RECHECK_MS_MAX
 from tallystick.services.database.tables.restores import IDENTITY
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.fraud.screening.administration import read_bank_status
@@ -148,7 +149,7 @@ def test_recovered_messages_of_a_delisted_party_follow_the_ledger(gateway):
     gateway.bank.decide(f"Payment {blocked.uetr}", "clear_hit")
     gateway.ledger.now_ms = max(gateway.ledger.now_ms, unix_ms())  # the restore's clock
     gateway.pass_block_deadline()
-    gateway.work(4)
+    gateway.work(5, RECHECK_MS_MAX)  # the gateway first uses up the id of a lost return
     assert (gateway.is_delivered(returned), gateway.is_delivered(blocked)) == (False, True)
 
 
