@@ -20,12 +20,14 @@ from tests.production.cases import (
 from tests.production.pages import connect_to_books, sign_in
 
 
-def assert_no_reason(production: ProductionNetwork, order: Order) -> None:
+def assert_no_reason(production: ProductionNetwork, order: Order, blocking_bank=None) -> None:
+    """Only the hub of a bank that blocks its own customer's funds learns that it does."""
     for bank in production.banks:
         folders = ("out", "booked", "received")
         messages = [item for name in folders for item in bank.hub.find_messages(name, order.uetr)]
         text = b"".join(message.content for message in messages).decode().lower()
-        assert [word for word in ("sanction", "screen", "blocked", "rr04") if word in text] == []
+        found = [word for word in ("sanction", "screen", "blocked", "rr04") if word in text]
+        assert found == (["blocked"] if bank is blocking_bank else [])
         assert [
             name for name in (order.debtor.name, LISTED_PERSON) if name in bank.read_log()
         ] == []
@@ -49,7 +51,7 @@ def test_confirmed_outgoing_payment_is_blocked_and_cannot_be_recalled(production
     assert payer.hub.query_status(order) == Status("BLCK")
     _, status = payer.hub.pay(payer.hub.new_customer(), payee.hub.new_customer(), "1.00")
     assert status == Status("ACSC")
-    assert_no_reason(production, order)
+    assert_no_reason(production, order, payer)
 
 
 def test_incoming_payment_is_released_by_two_officers(production):
