@@ -291,7 +291,7 @@ async def test_second_return_is_never_paid_and_explains_how_to_send_the_rest(
         assert (await bank.refund(payment)).amount_minor == 2_00
 
 
-async def test_recorded_am05_is_corrected_only_if_no_account_has_paid(net, new_gateway_dir):
+async def test_recorded_am05_gets_no_rejection_without_an_operator(net, new_gateway_dir):
     unpaid, paid = uetrs = str(uuid.uuid4()), str(uuid.uuid4())
     account = await net.open_gateway_account("1.00")
     async with (
@@ -305,7 +305,7 @@ async def test_recorded_am05_is_corrected_only_if_no_account_has_paid(net, new_g
         await inquiries.ledger.refusals.record(duplicates, former.now_ms())
         await wait_until_async(lambda: wait_for_ledger_height(inquiries.reporter.books, former))
         assert await hub.answers(*(payment_on(uetr, 0) for uetr in uetrs)) == ["AM05"] * 2
-        assert b">NARR<" in await inquiries.build_status_report(unpaid, None)
+        assert b">PDNG<" in await inquiries.build_status_report(unpaid, None)
         assert b">PDNG<" in await inquiries.build_status_report(paid, None)
 
 
