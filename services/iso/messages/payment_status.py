@@ -63,7 +63,7 @@ class Verdict:
     """A marker has the id, so the ledger has neither ordered this attempt nor blocked its funds."""
 
     def to_status(self) -> Status:
-        """Return the status for the hub. Any hub keeps the debit after PDNG, as a block requires."""
+        """Return the hub's status. Any hub keeps the debit after PDNG, as a block requires."""
         if self.status == BLOCKED:
             return Status(
                 PENDING, "BLOCKED", "The payment has failed. Its funds must stay blocked."
