@@ -69,7 +69,7 @@ class Counterparties:
         missing = self._named - {file.gateway.bank for file in directory.bank_files}
         return CounterpartyPlan(changes, sorted(map(context.wallet.banks.name_of, missing)))
 
-    async def require_claimed_routes_listed(self) -> None:
+    async def check_routes_before_upgrade(self) -> None:
         """Raise `OperationalError` if an upgrade would stop the payments to a bank.
 
         Up to release 0.6.0, `bank setup` stored a route for the BIC that a bank's own file claimed.

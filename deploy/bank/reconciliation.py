@@ -69,7 +69,7 @@ async def reconcile_bank(
     async with open_setup(file, request.password_file, report, request.ask_password) as setup:
         upgrade = await plan_bank_upgrade(setup.store)
         if upgrade is not None:
-            await setup.counterparties.require_claimed_routes_listed()
+            await setup.counterparties.check_routes_before_upgrade()
         if request.may_change(upgrade):
             await share_rules(setup.context)
         plan = await setup.plan(reappoint=request.reappoints)

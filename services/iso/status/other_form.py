@@ -94,7 +94,7 @@ def find_form_obstacle(facts: WithUetr | WithoutUetr) -> Verdict | Refusal | Non
 def _check_with_uetr(facts: WithUetr) -> Verdict | Refusal | None:
     derived = facts.derived
     if isinstance(derived, Unused | Foreign):  # or a customer could take a `TxId`
-        return None if facts.is_excluded_by_flag else _refuse_for(facts.derived_id, facts.uetr)
+        return None if facts.is_excluded_by_flag else _assign_txid(facts.derived_id, facts.uetr)
     if isinstance(derived, Unavailable) or _is_lost_failure(derived):
         return get_id_status(derived)
     if Refusal.decode_uetr(get_note(derived)) is None:
@@ -110,9 +110,9 @@ def _check_without_uetr(facts: WithoutUetr) -> Verdict | Refusal | None:
     if not isinstance(facts.derived, Unused):  # it is a later attempt, and the first has the `TxId`
         return None
     if uetr := find_named_uetr(facts.derived_id, facts.derived, facts.old_claim):
-        return _refuse_for(facts.derived_id, uetr)
+        return _assign_txid(facts.derived_id, uetr)
     if facts.stored_uetr:
-        return _refuse_for(facts.derived_id, facts.stored_uetr)
+        return _assign_txid(facts.derived_id, facts.stored_uetr)
     if not facts.is_store_indexed:
         return NOT_INDEXED
     if isinstance(facts.flag, Unavailable):
@@ -157,7 +157,8 @@ def choose_form_to_stop(derived_id: bytes, derived: Lookup, named_id: bytes | No
     return derived_id if isinstance(derived, Unavailable) or _is_lost_failure(derived) else named_id
 
 
-def _refuse_for(derived_id: bytes, uetr: str) -> Refusal:
+def _assign_txid(derived_id: bytes, uetr: str) -> Refusal:
+    """Return the marker that uses up a `TxId`'s derived id, and names the UETR to be paid."""
     return Refusal(derived_id, _DUPLICATE.reason or "", uetr)
 
 
