@@ -27,8 +27,13 @@ from typing import Any, Final, Protocol
 import structlog
 import uvloop
 
-from tallystick.common.background_tasks import FAILED_TASK_KEY, cancel_and_wait
+from tallystick.common.background_tasks import (
+    FAILED_TASK_KEY,
+    cancel_and_wait,
+    start_background_task,
+)
 from tallystick.common.errors import OperationalError
+from tallystick.server.process.heap import trim_heap_periodically
 from tallystick.server.process.huge_pages import request_huge_pages
 from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.sd_notify import notify_service_manager
@@ -285,10 +290,18 @@ def run_service(
     """Set up logging, run `main` on uvloop, flush the log and return the exit code. A result of
     None means success. With `traced_as`, the process can export spans under that service name.
     """
+
+    async def run() -> int | None:
+        trimming = start_background_task(trim_heap_periodically(), "heap trimming")
+        try:
+            return await main()
+        finally:
+            trimming.cancel()
+
     configure_logging(name, log_level)
     try:
         with export_traces(traced_as), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            return runner.run(main()) or EXIT_OK
+            return runner.run(run()) or EXIT_OK
     finally:
         LOG.drain()
 

@@ -2,7 +2,6 @@
 server.
 """
 
-import ctypes
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -22,6 +21,7 @@ from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.metrics import RequestMetrics
 from tallystick.server.http.middleware import MiddlewareDependencies
 from tallystick.server.http.route import Handler
+from tallystick.server.process.heap import limit_malloc_arenas
 from tallystick.server.process.metrics import ProcessMetrics
 from tallystick.server.process.supervisor import Supervisor, run_service, tune_garbage_collector
 from tallystick.server.ratelimit.quotas import Quotas
@@ -102,8 +102,6 @@ GC_THRESHOLDS: Final = (10_000, 2, 2)
 """Garbage collector thresholds. Requests and queries leave reference cycles behind, which would
 accumulate under a node's higher thresholds.
 """
-_M_ARENA_MAX: Final = -8
-"""The glibc `mallopt` option that limits the number of heaps (arenas)."""
 
 
 def run_gateway(config: IsoConfig, source: Path, on_ready: Callable[[str], None]) -> int:
@@ -111,22 +109,12 @@ def run_gateway(config: IsoConfig, source: Path, on_ready: Callable[[str], None]
 
     `source` is the path of the configuration file. `on_ready` is called with the listening address.
     """
-    _limit_malloc_arenas()
+    limit_malloc_arenas()
 
     async def main() -> None:
         await Supervisor().run_task(lambda _: _serve(config, source, on_ready))
 
     return run_service("iso", config.log_level, main, "gateway")
-
-
-def _limit_malloc_arenas() -> None:
-    """Make all threads allocate from one heap if the C library is glibc.
-
-    By default each thread gets a separate heap, which eventually grows to the size of the largest
-    batch. Python runs one thread at a time, so sharing causes little contention.
-    """
-    if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
-        mallopt(_M_ARENA_MAX, 1)
 
 
 async def _serve(config: IsoConfig, source: Path, on_ready: Callable[[str], None]) -> None:

@@ -8,7 +8,7 @@ keys, so romanization variants are found, but typing errors are not.
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from itertools import combinations, pairwise
 from typing import Final
 
@@ -55,7 +55,7 @@ class PhraseFinder:
         self._names_by_key: dict[str, set[int]] = defaultdict(set)
         self._required_counts: list[int] = []
         """For each name, how many of its words a phrase must have."""
-        self._whole_names: set[frozenset[str]] = set()
+        self._whole_names: set[str] = set()
         """The words of each name of a person or organization. Vessels are named after places."""
         self._single_words: set[str] = set()
         self._spellings: dict[frozenset[str], dict[str, str]] = {}
@@ -118,8 +118,8 @@ class PhraseFinder:
                 parts = map(_list_significant_words, _PLACE.split(text))
                 pairs = (list(pair) for part in parts for pair in pairwise(part))
                 allowed = {frozenset(word.text for word in group) for group in (*lines, *pairs)}
-                runs = {run for run in runs if len(run) > 2 or run in allowed}
-                phrases += [phrase for finder in finders if runs & finder._whole_names]
+                names = {_join_words(run) for run in runs if len(run) > 2 or run in allowed}
+                phrases += [phrase for finder in finders if names & finder._whole_names]
         return list(dict.fromkeys(phrases))
 
     def _is_listed_word(self, word: str) -> bool:
@@ -131,7 +131,7 @@ class PhraseFinder:
         significant = _list_significant_words(name)
         if len(keys := {word.sound for word in significant}) > 1:
             if entry.kind not in ("vessel", "aircraft"):
-                self._whole_names.add(frozenset(word.text for word in significant))
+                self._whole_names.add(_join_words({word.text for word in significant}))
             # A person's middle names are often left out.
             required = max(2, (len(keys) + 1) // 2) if entry.kind == "person" else len(keys)
             for key in keys:
@@ -178,6 +178,11 @@ def _list_spellings(name: str, word: str, entry: ListEntry) -> list[str]:
         return []
     family_name, _, given_name = name.partition(",")
     return [name, f"{given_name} {family_name}"] if entry.kind == "person" else [name]
+
+
+def _join_words(words: Collection[str]) -> str:
+    """Return a key for a set of words. It takes a fifth of a frozen set's memory."""
+    return " ".join(sorted(words))
 
 
 def _spell(text: str) -> str:
