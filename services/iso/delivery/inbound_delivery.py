@@ -39,7 +39,7 @@ from tallystick.services.compliance.screening.requests import (
 )
 from tallystick.services.database.cursor import LedgerPosition, decode_position
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.database.tables.interbank import PASSED
+from tallystick.services.database.tables.interbank import IS_OPEN_OFFER, OFFERS, PASSED
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.iso.delivery.gap_messages import GapMessages
 from tallystick.services.iso.delivery.history_check import find_early_recalls
@@ -88,7 +88,10 @@ RECALL_RETRY_MS: Final = 3_000
 """Interval at which a withheld recall is checked for the delivery of its payment."""
 
 _IS_UNDELIVERED: Final = PASSED.c.until_ms.is_not(None), PASSED.c.state != int(State.QUEUED)
-_ANY_UNDELIVERED: Final = select(PASSED.c.until_ms).where(*_IS_UNDELIVERED).limit(1)
+_BACKLOG: Final = select(
+    select(PASSED.c.until_ms).where(*_IS_UNDELIVERED).exists(),
+    select(OFFERS.c.key).where(IS_OPEN_OFFER).exists(),
+)
 _IS_RETRY_DUE: Final = (PASSED.c.state == int(State.WITHHELD)) & (
     PASSED.c.until_ms <= bindparam("now_ms")
 )
@@ -119,6 +122,13 @@ class SettledInboundPayment(NamedTuple):
 
 Dispute = Callable[[SettledInboundPayment], None]
 """Callback for a settled payment that does not match the message it commits to."""
+
+
+class _Backlog(NamedTuple):
+    """What was unfinished when a pass began, whether or not it was due."""
+
+    has_messages: bool
+    has_offers: bool
 
 
 class _Batch(NamedTuple):
@@ -176,18 +186,21 @@ class InboundDelivery:
         self._gap_messages = GapMessages()
         self._log_due_ms: dict[Key, int] = {}
         """The messages of the current pass, each with the time from which a failure is logged."""
+        self._backlog = _Backlog(has_messages=True, has_offers=True)
 
     async def run(self, report_statuses: Callable[[], Awaitable[int]]) -> None:
-        """Deliver until cancelled. Each pass ends with `report_statuses`, which reports a batch of
-        the offers' statuses and returns their count.
+        """Deliver until cancelled. While any offer is open, each pass ends with `report_statuses`,
+        which reports a batch of the offers' statuses and returns their count.
         """
+        watch = self._books.database.watch
         # An empty block can show that an offer has expired.
-        progress = self._books.database.watch(Topic.BLOCK, Topic.SCREENED)
+        progress = watch(Topic.BLOCK, Topic.SCREENED)
         while True:
             try:
+                arrivals = watch(Topic.PEER_MESSAGES)
                 count = await self._run_pass(report_statuses)
-                if not count:
-                    await self._wait_for_message()
+                if not (count or self._backlog.has_messages):
+                    await arrivals.wait(IDLE_POLL_S)
                 if count < DELIVERY_BATCH_MAX:
                     await progress.wait(POLL_INTERVAL_S, INTERVAL_S_MIN)
             except (OperationalError, Refused, OSError) as error:
@@ -202,13 +215,7 @@ class InboundDelivery:
         except (OperationalError, Refused, OSError):
             await report_statuses()  # a rejection needs no delivery
             raise
-        return max(delivered_count, await report_statuses())
-
-    async def _wait_for_message(self) -> None:
-        """Return once a message awaits delivery, or after `IDLE_POLL_S`."""
-        arrivals = self._books.database.watch(Topic.PEER_MESSAGES)
-        if not await self._books.database.read(_has_undelivered_messages):
-            await arrivals.wait(IDLE_POLL_S)
+        return max(delivered_count, await report_statuses() if self._backlog.has_offers else 0)
 
     async def deliver_settled(self) -> int:
         """Deliver the messages of up to `DELIVERY_BATCH_MAX` settled payments, and return their
@@ -238,6 +245,7 @@ class InboundDelivery:
 
     def _read_batch(self, snapshot: ReadSnapshot) -> _Batch:
         connection, ledger_ms = snapshot.connection, snapshot.as_of.time_ms
+        self._backlog = _Backlog(*map(bool, connection.execute(_BACKLOG).one()))
         settled = _read_settled_payments(snapshot)
         notices = list(map(decode_row, connection.execute(_NOTICES, {"now_ms": self._clock_ms()})))
         rows = [*(payment.row for payment in settled), *notices]
@@ -530,7 +538,3 @@ def _read_overdue_pending_keys(snapshot: ReadSnapshot, before_ms: int) -> list[K
     pending = select(waits.request).where(waits.ended.is_(None), waits.request.is_not(None))
     overdue = select(PASSED.c.key).where(PASSED.c.until_ms < before_ms, PASSED.c.root.in_(pending))
     return [interbank_store.decode_key(key) for key in snapshot.connection.scalars(overdue)]
-
-
-def _has_undelivered_messages(connection: Connection) -> bool:
-    return connection.scalar(_ANY_UNDELIVERED) is not None

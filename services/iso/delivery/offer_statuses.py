@@ -19,7 +19,7 @@ from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_i
 from tallystick.services.compliance.screening.credit_legs import read_credit_legs
 from tallystick.services.database.cursor import first_block_position, last_block_position
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.database.tables.interbank import IS_OPEN_OFFER, OFFERS, PASSED
+from tallystick.services.database.tables.interbank import OFFERS, PASSED
 from tallystick.services.database.tables.ledger import id_suffixes
 from tallystick.services.iso.delivery.outbox import BATCH_MAX, Contents
 from tallystick.services.iso.delivery.received_offers import ReceivedOffers
@@ -56,7 +56,6 @@ NOT_POSTED: Final = Verdict(
 _UNDECIDED: Final = Verdict(PENDING, None, "The outcome of the payment is not known yet.")
 _DELIVERED: Final = State.QUEUED, State.ENDED
 _REPORTED: Final = OfferState.WITHHELD, OfferState.SETTLED, OfferState.REJECTED
-_ANY_OPEN: Final = select(OFFERS.c.key).where(IS_OPEN_OFFER).limit(1)
 
 
 class OfferStatuses:
@@ -87,8 +86,6 @@ class OfferStatuses:
 
     def _decide_offers(self, snapshot: ReadSnapshot) -> dict[Key, OfferOutcome]:
         """Return the outcome of each open offer that has one by now."""
-        if snapshot.connection.scalar(_ANY_OPEN) is None:
-            return {}
         is_past_deadline = and_(
             OFFERS.c.status.is_(None),
             OFFERS.c.deadline_ms < snapshot.as_of.time_ms,

@@ -2,15 +2,16 @@
 
 import asyncio
 
-from localnet.waiting import TIMEOUT_S, wait_until_async
+from localnet.waiting import wait_until_async
 from tallystick.common.background_tasks import cancel_and_wait
 from tallystick.network.wire.transactions import Instruction, Leg
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.iso.delivery import inbound_delivery
 from tallystick.services.iso.payment.pending_watch import PendingWatch
-from tests.books.changes import check_loops_are_idle, wait_until_listening
+from tests.books.changes import check_loops_are_idle
 from tests.books.ledgers import ALDER, BIRCH
 from tests.unit.services.iso.delivery.gateways import make_outbound_payment, open_gateways
+from tests.work_counts import count_work
 
 HOUR_MS = 3_600_000
 
@@ -45,18 +46,14 @@ async def test_queued_payment_is_delivered_after_announced_deadline(fake_ledger,
         assert len(birch.received_files()) == 1
 
 
-async def test_idle_delivery_resumes_when_a_message_is_stored(fake_ledger, tmp_path, monkeypatch):
-    monkeypatch.setattr(inbound_delivery, "IDLE_POLL_S", 3_600)
+async def test_pass_with_nothing_due_takes_one_read(fake_ledger, tmp_path):
     payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
     async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
-        await wait_until_listening(birch.delivery._books.database)
-        idle_wait = asyncio.create_task(birch.delivery._wait_for_message())
-        await asyncio.wait([idle_wait], timeout=0.1)
-        assert not idle_wait.done()
         await alder.sender.hand_over(BIRCH, [make_outbound_payment(fake_ledger, payer, payee)])
-        async with asyncio.timeout(TIMEOUT_S):
-            await idle_wait
-            await birch.delivery._wait_for_message()  # the message is still undelivered
+        await birch.delivery.deliver_settled()  # the first pass also deletes expired messages
+        with count_work(birch.database, birch.vault) as work:
+            assert await birch.delivery._run_pass(birch.statuses.report_due) == 0
+        assert work.counts["reads"] == 1, work.describe()
 
 
 async def test_backlog_is_not_deleted_during_delivery(fake_ledger, tmp_path, monkeypatch):

@@ -38,12 +38,12 @@ KINDS = "reads", "durable commits", "commits", "statements", "key reads", "fsync
 BUDGETS = {
     "folder": {
         "receive": (2, 1, 0, 19, 4, 0, 5),
-        "deliver": (1, 1, 1, 17, 0, 3, 5),
+        "deliver": (1, 1, 1, 18, 0, 3, 5),
         "notify": (1, 1, 1, 17, 0, 3, 5),
     },
     "https": {
         "receive": (2, 1, 0, 19, 4, 0, 5),
-        "deliver": (1, 1, 0, 12, 0, 0, 2),
+        "deliver": (1, 1, 0, 13, 0, 0, 2),
         "notify": (1, 1, 0, 15, 0, 0, 2),
         "fetch": (3, 1, 1, 29, 0, 0, 5),
     },
