@@ -16,6 +16,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
+import uvloop
 from sqlalchemy import Connection, Engine, Table, create_engine, inspect, select, text
 from sqlalchemy.engine import URL
 from sqlalchemy.pool import NullPool
@@ -285,7 +286,7 @@ class PostgresKeyDatabase:
         """The asyncpg connections in use. They are closed instead of cancelled, because a cancelled
         commit would stop waiting for the standby, and expose a key that is not replicated.
         """
-        self._loop = asyncio.new_event_loop()
+        self._loop = uvloop.new_event_loop()
         self._thread = threading.Thread(
             target=self._loop.run_forever, name="people-keys", daemon=True
         )

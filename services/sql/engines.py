@@ -126,6 +126,7 @@ def create_postgres_engine(
         "postgresql+asyncpg://",
         connect_args={"async_creator_fn": open_connection},
         pool_pre_ping=True,
+        pool_use_lifo=True,  # the latest connection has the prepared statements and warm caches
         pool_size=connections,
         max_overflow=0,
         pool_timeout=busy_s,
