@@ -20,6 +20,7 @@ from benches.bank_age.stores import (
     SQLITE,
     create_postgres,
     measure_stored_bytes,
+    read_wal_bytes,
     run_on_stores,
     run_postgres,
 )
@@ -71,6 +72,9 @@ class BankJobs:
 
     def read_database_cpu_s(self) -> float:
         return sum(map(read_cpu_s, self.database_pids))
+
+    async def read_wal_bytes(self) -> int:
+        return await asyncio.to_thread(read_wal_bytes, self.bank.network)
 
     async def observe(self, work: Awaitable[object], units: float = 1) -> Result:
         """Return each process's peak memory during some work, and its CPU time per unit."""

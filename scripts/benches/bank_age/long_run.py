@@ -90,7 +90,14 @@ class LongRun:
         await self._observe(WARM_UP, wait_for_sixths(2, sixth_s / 2))
         await self._observe(JOBS, self._run_jobs(started_s + SLOW_JOBS_SIXTHS * sixth_s))
         await self._observe(QUIET, wait_for_sixths(5, sixth_s / 10))
-        await self._observe(LAST, asyncio.sleep(sixth_s))
+        await self._observe(LAST, self._measure_wal(sixth_s))
+
+    async def _measure_wal(self, seconds: float) -> None:
+        jobs = self._jobs
+        first_bytes, first_count = await jobs.read_wal_bytes(), jobs.traffic.settled
+        await asyncio.sleep(seconds)
+        if count := jobs.traffic.settled - first_count:
+            self._record.wal_bytes_each = (await jobs.read_wal_bytes() - first_bytes) // count
 
     async def _fail_over(self) -> None:
         await self._jobs.measure_failover()

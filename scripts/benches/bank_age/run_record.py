@@ -60,6 +60,8 @@ class RunRecord(msgspec.Struct):
     samples: list[Sample] = []
     instant_payments: list[InstantPayment] = []
     job_durations_s: dict[str, float] = {}
+    wal_bytes_each: int | None = None
+    """The WAL of the books' server per payment, in the last sixth."""
     open_alerts: int | None = None
     case_page_cpu_ms: float | None = None
     case_payments: int = 0

@@ -154,6 +154,8 @@ def _list_notes(record: RunRecord) -> Iterator[str]:
     yield f"Set-up: {record.setup_s:.0f} s"
     if record.peak_per_s is not None:
         yield f"Peak of ordinary payments: {record.peak_per_s:.1f}/s"
+    if record.wal_bytes_each is not None:
+        yield f"WAL per payment in the last sixth: {record.wal_bytes_each:,} bytes"
     if record.open_alerts is not None:
         yield f"Open alerts at the end: {record.open_alerts:,}"
     for name, seconds in record.job_durations_s.items():

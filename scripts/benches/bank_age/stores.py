@@ -82,6 +82,12 @@ def back_up_continuously(network: Path) -> None:
         pgbackrest.back_up(cluster)
 
 
+def read_wal_bytes(network: Path) -> int:
+    """Return how much WAL the books' server has written so far."""
+    books, _ = _load_clusters(network)
+    return int(books.execute_sql("SELECT wal_bytes FROM pg_stat_wal"))
+
+
 def _load_clusters(network: Path) -> list[postgres.Cluster]:
     """Return the books' server and the keys' server, each with its settings for pgBackRest."""
     server = ServerDirectory(network / POSTGRES)
