@@ -36,11 +36,21 @@ def iter_documented_commands(page: str) -> Iterator[tuple[list[str], list[str]]]
             yield shlex.split(command), [line for line in expected_lines if line != "…"]
 
 
-def add_staff_profile(folder: Path, login: str, account: str, bank: str = "bank-a") -> None:
-    """Write the profile and the token for `--as LOGIN`, as `bank setup` does."""
+def add_staff_profile(
+    folder: Path, login: str, account: str, keystore: str, password_file: str
+) -> None:
+    """Write the files that `--as LOGIN` reads for bank-a's staff, as the sandbox does."""
     (folder / "profiles").mkdir(exist_ok=True)
     (folder / "profiles" / f"{login}.json").write_text(json.dumps({"account": account}))
-    shutil.copy(folder / "tokens" / f"{bank}.jwt", folder / "tokens" / f"{login}.jwt")
+    shutil.copy(folder / "tokens/bank-a.jwt", folder / "tokens" / f"{login}.jwt")
+    shutil.copy(folder / keystore, folder / "wallets" / f"{login}.keystore.json")
+    shutil.copy(folder / password_file, folder / "wallets" / f"{login}.password")
+
+
+def copy_login(folder: Path, source: str, login: str) -> None:
+    """Let `--as LOGIN` act with the key and the token of `--as SOURCE`."""
+    for path in "wallets/{}.keystore.json", "wallets/{}.password", "tokens/{}.jwt":
+        shutil.copy(folder / path.format(source), folder / path.format(login))
 
 
 def run_documented_command(line: str, code: int = 0) -> str:

@@ -102,7 +102,7 @@ def banks(machine):
     folder, signers = machine.root / "root", [LocalSigner.generate() for _ in range(4)]
     settings = find_block("run-a-bank", "toml").replace("192.0.2.1", "127.0.0.1")
     settings = f'deliver_to = "folder"\n{settings}'
-    for name, signer in zip(("anna", "ben", "carla", "dev"), signers, strict=True):
+    for name, signer in zip(("anna", "ben", "olga", "omar"), signers, strict=True):
         settings = re.sub("0[23]…", signer.key.hex(), settings, count=1)
         (folder / f"{name}.json").write_text(json.dumps(signer.to_keystore("secret", fast=True)))
     (folder / "password").write_text("secret")
@@ -211,9 +211,9 @@ def test_install_asks_before_it_gives_away_a_file_that_writable_settings_name(ba
 
 def test_fraud_service_loads_a_model_in_its_sandbox(banks) -> None:
     options = f"--config {HOME}/bank-b/fraud/fraud.toml --password-file password --json"
-    train = "train --days 10 --people 150 --populations 1 --as carla-diaz -k carla.json"
+    train = "train --days 10 --people 150 --populations 1 --as olga-berg -k olga.json"
     model = json.loads(banks.run(f"tallystick fraud {train} {options} 2>/dev/null"))["model"]
-    banks.run(f"tallystick fraud approve {model} --as dev-patel -k dev.json {options}")
+    banks.run(f"tallystick fraud approve {model} --as omar-lindt -k omar.json {options}")
     banks.wait_for(f"journalctl -u tallystick-bank-b-fraud | grep {model[:8]}")
     assert "tallystick_fraud_models_fault 0.0" in banks.run("curl -s 127.0.0.1:7694/metrics")
 

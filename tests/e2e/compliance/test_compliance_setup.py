@@ -27,7 +27,7 @@ from tests.networks import run_network
 
 WITHOUT_BANK_FILE = {
     "--as payees": "--as bank-b",
-    "--as carla-diaz": "--token-file anna.jwt",
+    "--as olga-berg": "--token-file anna.jwt",
     "fraud/fraud.toml": "fraud.toml",
 }
 """What replaces the guide's options at a bank without a bank.toml."""

@@ -37,9 +37,9 @@ from tests.virtual_clock import LIFETIME_S, VirtualClock
 GUIDE = Path(__file__).resolve().parents[3] / "docs/guides/aml-controls.md"
 HOUR_MS = 3_600_000
 REVIEWED = {"asset": "USD", "tier": 1, "one_payment": "1.00", "review_limit": "50000.00"}
-AUTHOR_ROLE = '[[bank_role]]\nrole = "limit-author"\nholder = "{CARLA}"\n'
+AUTHOR_ROLE = '[[bank_role]]\nrole = "limit-author"\nholder = "{OLGA}"\n'
 BANK_SETUP_STEPS = (
-    "holds set-reviewers $CARLA $DEV --dual-approval-above USD=100000.00",
+    "holds set-reviewers $OLGA $OMAR --dual-approval-above USD=100000.00",
     "change author.toml --yes",
     "controls stop-debits $BLOCKED",
 )
@@ -66,7 +66,7 @@ def test_aml_controls_guide_matches_command_output(net: RunningNetwork) -> None:
     net.start_books()
     names = {"SHOP": net.account("bank-b").hex()}
     Path("own.password").write_text("correct horse\n")
-    for name in ("CHECKING", "SAVINGS", "CARLA", "DEV", "BLOCKED"):
+    for name in ("CHECKING", "SAVINGS", "OLGA", "OMAR", "BLOCKED"):
         key_options = f"{name}.json --password-file own.password"
         new_key = json.loads(
             run_cli(*f"keys new {key_options} --fast --json".split()).partition("\n")[2]
@@ -76,9 +76,8 @@ def test_aml_controls_guide_matches_command_output(net: RunningNetwork) -> None:
         net.fund(names[name], "5000.00")
         Path(f"{name}.jwt").write_text(net.account_token("bank-a", names[name]))
         names[f"AS_{name}"] = f"--keystore {key_options} --account {names[name]} -t {name}.jwt"
-    for name, login in ("CARLA", "carla-diaz"), ("DEV", "dev-patel"):
-        add_staff_profile(net.folder, login, names[name])
-        names[f"AS_{name}"] = f"--as {login} --keystore {name}.json --password-file own.password"
+    for name, login in ("OLGA", "olga-berg"), ("OMAR", "omar-lindt"):
+        add_staff_profile(net.folder, login, names[name], f"{name}.json", "own.password")
     Path("author.toml").write_text(AUTHOR_ROLE.format_map(names))
     for line in BANK_SETUP_STEPS:
         output = run_cli(*Template(line).substitute(names).split(), "--as", "bank-a")
@@ -114,9 +113,9 @@ def test_aml_controls_guide_matches_command_output(net: RunningNetwork) -> None:
 def check_blocked_amount_cannot_be_spent(names: dict[str, str]) -> None:
     """The guide blocks an amount only to seize it."""
     for command, expected in (
-        ("controls block $DEV 4990.00 USD --as bank-a", "exit 0"),
-        ("pay $SHOP 10.01 USD $AS_DEV", "rejected: DECLINED"),
-        ("pay $SHOP 10.00 USD $AS_DEV", "exit 0"),
+        ("controls block $OMAR 4990.00 USD --as bank-a", "exit 0"),
+        ("pay $SHOP 10.01 USD --as omar-lindt", "rejected: DECLINED"),
+        ("pay $SHOP 10.00 USD --as omar-lindt", "exit 0"),
     ):
         assert expected in run_cli(*Template(command).substitute(names).split()), command
 

@@ -16,9 +16,10 @@ def test_guide_commands_print_documented_output(network: LocalNetwork) -> None:
     governor, bank = ("--as", "central-bank"), ("--as", "bank-a")
     (network.folder / "limits.toml").write_text(LIMITS)
     run_cli_process(network, "change", "limits.toml", "--yes", *governor)
-    customers = {name: create_customer(network, name) for name in ("alice", "carla", "dev")}
-    add_staff_profile(network.folder, "carla-diaz", customers["carla"][-1])
-    add_staff_profile(network.folder, "dev-patel", customers["dev"][-1])
+    customers = {name: create_customer(network, name) for name in ("alice", "olga", "omar")}
+    for name, login in ("olga", "olga-berg"), ("omar", "omar-lindt"):
+        key_files = f"{name}.json", f"{name}.password"
+        add_staff_profile(network.folder, login, customers[name][-1], *key_files)
     run_cli_process(
         network, "issue", customers["alice"][-1], "50000", "USD", "--id", "funds", *governor
     )
@@ -41,21 +42,17 @@ def test_guide_commands_print_documented_output(network: LocalNetwork) -> None:
         )
         for amount in ("8000", "3000")
     ]
-    reviewers = customers["carla"][-1], customers["dev"][-1], "--dual-approval-above", "USD=5000.00"
+    reviewers = customers["olga"][-1], customers["omar"][-1], "--dual-approval-above", "USD=5000.00"
     run_cli_process(network, "holds", "set-reviewers", *reviewers, *bank)
     network.start(BOOKS)
     network.wait_for_books()
     placeholders = dict(
         zip(("DIGEST", "OTHER"), [payment["digest"] for payment in payments], strict=True)
     ) | {
-        "CARLA": customers["carla"][-1],
-        "DEV": customers["dev"][-1],
         "CUSTOMER": customers["alice"][-1],
     }
     for command, expected_lines in iter_documented_commands(PAGE.read_text("utf-8")):
         args = [placeholders.get(arg, arg) for arg in command]
-        if "--keystore" in args:
-            args += ["--password-file", args[-1].replace(".json", ".password")]
         output = " ".join(run_cli_process(network, *args).split())
         missing = [line for line in expected_lines if " ".join(line.split()) not in output]
         assert not missing, output

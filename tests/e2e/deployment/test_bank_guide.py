@@ -129,7 +129,7 @@ def test_guide_prints_its_output_and_delivers_payment(banks: Banks) -> None:
 
     wait_until(has_message, "the other bank's hub did not get the message")
     assert not list(bank_b.glob("iso/messages/**/*.xml"))
-    assert "reviewers: Carla Diaz, Erin Okafor." in banks.output
+    assert "reviewers: Olga Berg, Erin Walsh." in banks.output
     gateway = tomllib.loads(banks.path("bank-a", "iso/iso.toml").read_text())
     switches = "safe_refunds", "hold_back_hits", "request_approval", "may_wait", "directory"
     assert all(gateway[name] is True for name in switches)
@@ -145,7 +145,7 @@ def test_payment_to_listed_party_opens_case_and_does_not_settle(banks: Banks) ->
         "bank-a", "tallystick iso send listed.xml --config $NAME/iso/iso.toml || :"
     )
     assert re.search("<TxSts>(RJCT|PDNG)<", response)
-    hits = "tallystick hits list --network $NAME --token-file $NAME/tokens/erin-okafor.jwt"
+    hits = "tallystick hits list --network $NAME --token-file $NAME/tokens/erin-walsh.jwt"
     wait_until(lambda: "Drovenhal" in banks.run("bank-a", hits), "no hit is listed")
 
 

@@ -13,6 +13,7 @@ from typer.testing import CliRunner, Result
 
 from tallystick.cli.pay.payment_file import payee_lookup
 from tallystick.testing import RunningNetwork
+from tests.e2e.commands import copy_login
 from tests.networks import run_network
 from tests.unit.wallet.cli_harness import make_wallet_app
 
@@ -57,6 +58,8 @@ def test_guide_commands_print_documented_output(net: RunningNetwork, folder: Pat
         "SHOP": net.account("bank-b").hex(),
         "BAKERY": net.account("central-bank").hex(),
     }
+    for login in "tara-novak", "payees":
+        copy_login(net.folder, "bank-a", login)
     command_count = 0
     section = PAGE.read_text("utf-8").partition("\n## Payee directory\n")[2]
     for kind, name, text in CODE_BLOCK.findall(section):

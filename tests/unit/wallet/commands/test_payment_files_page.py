@@ -11,6 +11,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.payment_columns import KNOWN
 from tallystick.wallet.core.payment_file import parse_payment_file
+from tests.e2e.commands import copy_login
 from tests.unit.wallet.cli_harness import CliHarness
 from tests.unit.wallet.fake_node import FakeNode, settle_all
 from tests.unit.wallet.networks import small_network
@@ -43,6 +44,7 @@ def reject_large_amounts_once(node: FakeNode, transactions: list[bytes]) -> Any:
 
 
 def test_guide_examples_run_as_written(wallet_cli: CliHarness) -> None:
+    copy_login(wallet_cli.folder, "bank-a", "tara-novak")
     commands = 0
     wallet_cli.node.manner = reject_large_amounts_once
     # tests/e2e/payments/test_payees.py runs the rest of the page, which needs a books service.
