@@ -27,7 +27,7 @@ _ISSUER: Final = """\
 # Any two approvers sign the orders to the reserve service.
 [approvers]
 # "Anna Meier" = "02..."
-# "Ben Keller" = "03..."
+# "Ben Okafor" = "03..."
 
 # The RTGS account that backs your asset. See "Fund from an RTGS" in the manual.
 [reserve]
@@ -85,7 +85,7 @@ payment_id = "uetr"                   # permanent once used; "any" accepts both 
 # Approvers sign large payments, and changes of the limits above. Name two, in case one is away.
 [approvers]
 # "Anna Meier" = "02..."
-# "Ben Keller" = "03..."
+# "Ben Okafor" = "03..."
 
 # Treasurers prepare and sign the bank's own payments.
 [treasurers]
@@ -94,8 +94,8 @@ payment_id = "uetr"                   # permanent once used; "any" accepts both 
 # Reviewers are your compliance officers. They decide on held payments and sanctions hits.
 # Name at least two. The first one also endorses each change of the bank's rules.
 [reviewers]
-# "Carla Diaz" = "02..."
-# "Dev Patel" = "03..."
+# "Olga Berg" = "02..."
+# "Omar Lindt" = "03..."
 
 # Download at least one sanctions list from its publisher.
 [lists]

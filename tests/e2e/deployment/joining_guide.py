@@ -17,7 +17,7 @@ from tests.throwaway_keys import SHELL_PRELUDE
 
 PAGES = Path(__file__).resolve().parents[3] / "docs/operations"
 BICS = {"bank-e": "BANKDEFF", "bank-f": "BANKFRPP"}
-PEOPLE = ("Anna Meier", "Ben Keller", "Carla Diaz", "Dev Patel")
+PEOPLE = ("Anna Meier", "Ben Okafor", "Olga Berg", "Omar Lindt")
 
 Step = tuple[str, str]
 """Who runs a script, and the script."""
