@@ -11,7 +11,7 @@ from typing import Annotated, Literal
 import typer
 
 from tallystick.cli.pay.payment_file.options import FileOptions
-from tallystick.cli.wallet_support.bank_payee import resolve_creditor
+from tallystick.cli.wallet_support.bank_payee import is_bank_name, resolve_creditor
 from tallystick.cli.wallet_support.options import (
     TIMEOUT_S,
     Amount,
@@ -183,6 +183,8 @@ def _is_payment_request(creditor: str, asset: str) -> bool:
     """Return whether the first argument is a payment request's text or link, or a file that may
     contain one.
     """
+    if is_bank_name(creditor):
+        return False
     return ":" in creditor or "%3A" in creditor.upper() or (not asset and os.path.isfile(creditor))  # noqa: PTH113  # never raises
 
 

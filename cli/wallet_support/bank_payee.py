@@ -6,9 +6,14 @@ if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
 
 
+def is_bank_name(text: str) -> bool:
+    """Return whether `text` has the form `bank:NAME`."""
+    return text.lower().startswith("bank:")
+
+
 async def resolve_creditor(wallet: "Wallet", text: str) -> str:
     """Return the settlement account of `bank:NAME` or of a bank file, or else `text` itself."""
-    if text.lower().startswith("bank:"):
+    if is_bank_name(text):
         return await _fetch_account(wallet, text.partition(":")[2].strip())
     if not text.lower().endswith(".json"):
         return text

@@ -82,6 +82,15 @@ def test_liquidity_guide_queues_and_nets_payments(sandbox):
     assert "settled from the queue" in output
 
 
+def test_web_interface_guide_pays_a_bank_by_its_name(sandbox, tmp_path):
+    """The approval file keeps the payment out of the sandbox that other tests share."""
+    line = read_blocks("guides/web-interface.md", "sh")[0].splitlines()[0]
+    file, network = tmp_path / "payment.json", f"--network={sandbox.own.folder}"
+    run_cli(*shlex.split(line)[1:], network, "--approvals", file)
+    bank_file = json.loads((sandbox.folder / "exchange/bank-b.bank.json").read_text())
+    assert bank_file["settlement_account"] in run_cli("approval", "show", file, network)
+
+
 def test_history_guide_reads_an_account(sandbox, monkeypatch):
     monkeypatch.chdir(sandbox.own.folder)
     line = read_blocks("guides/history-and-statements.md", "sh")[0].splitlines()[0]
