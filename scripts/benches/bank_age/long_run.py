@@ -1,7 +1,8 @@
 """Runs the bank at a steady rate, with a day's operations between a quiet first and last sixth.
 
 The failover restarts the services, so it comes first. The second sixth then warms them up, and the
-same processes run the jobs and the rest of the time.
+same processes run the jobs and the rest of the time. The warm-up includes a list import, because
+the fraud service's memory rises once, when it first holds two versions of a list.
 """
 
 import asyncio
@@ -85,9 +86,14 @@ class LongRun:
         async def wait_for_sixths(sixths: int, seconds_min: float) -> None:
             await asyncio.sleep(max(seconds_min, started_s + sixths * sixth_s - time.monotonic()))
 
+        async def warm_up() -> None:
+            timeout_s = max(JOB_TIMEOUT_S, 2 * sixth_s)
+            await self._run_job("warm-up import", self._jobs.rescreen(), timeout_s)
+            await wait_for_sixths(2, sixth_s / 10)
+
         await self._observe(FIRST, asyncio.sleep(sixth_s))
         await self._observe(FAILOVER, self._run_job("failover", self._fail_over()))
-        await self._observe(WARM_UP, wait_for_sixths(2, sixth_s / 2))
+        await self._observe(WARM_UP, warm_up())
         await self._observe(JOBS, self._run_jobs(started_s + SLOW_JOBS_SIXTHS * sixth_s))
         await self._observe(QUIET, wait_for_sixths(5, sixth_s / 10))
         await self._observe(LAST, self._measure_wal(sixth_s))

@@ -5,11 +5,11 @@ of 20,000 names. It sends and receives ordinary payments, and every fifth paymen
 rate is half of the peak of ordinary payments or, if that is lower, the highest rate that leaves a
 quarter of the cores idle. Run nothing else on the machine.
 
-After a quiet first sixth, the bank fails over and warms up again. It then imports a list. While it
-rescreens its customers, it writes a day's statement and is backed up. Finally, it erases a person.
-A job fails if it would postpone the quiet last sixth by more than a quarter of that period. The run
-exits with 1 if a target is missed, a job or a payment fails, or a bank's balance differs from its
-hub's books.
+After a quiet first sixth, the bank fails over, and warms up again with a list import. It then
+imports another. While it rescreens its customers, it writes a day's statement and is backed up.
+Finally, it erases a person. A job fails if it would postpone the quiet last sixth by more than a
+quarter of that period. The run exits with 1 if a target is missed, a job or a payment fails, or a
+bank's balance differs from its hub's books.
 
 The aged bank is cached, and --minutes 0 only ages it. The results are saved as the run proceeds,
 and --report prints them again, even after a crash.

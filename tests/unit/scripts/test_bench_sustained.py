@@ -90,7 +90,8 @@ async def test_run_reaches_its_end_although_every_job_fails_or_hangs(monkeypatch
     await long_run.LongRun(bank_jobs, record, tmp_path / "run.json").run()
     assert run_record.LAST in record.periods
     failed = {error.split()[0].rstrip(",") for error in record.errors}
-    assert failed == {"failover", "list", "statement", "backup", "erasure", "case", "alert"}
+    jobs_in_order = "failover", "warm-up", "list", "statement", "backup", "erasure", "case", "alert"
+    assert failed == set(jobs_in_order)
 
 
 async def test_failed_failover_restarts_the_first_instance(monkeypatch):
