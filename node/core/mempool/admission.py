@@ -8,7 +8,7 @@ Checks against the ledger state (account, keys, id and deadline) are in
 `node.core.mempool.prechecks`.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
 
 from tallystick.network.wire import bounds
@@ -49,28 +49,29 @@ class BodyChecker:
 
         `ids` contains the body id of each transaction.
         """
-        digests = self._digester.digest_transfers(raws)
+        # Two passes, because the interpreter and libsecp256k1 evict each other from the CPU's caches.
         return [
-            self._verify_raw_transaction(raw, body_id, digest)
-            for raw, body_id, digest in zip(raws, ids, digests, strict=True)
+            _verify_signatures(body) if isinstance(body, CheckedBody) else body
+            for body in self._decode_all(raws, ids)
         ]
 
     def decode_unverified(self, bodies: Mapping[BodyId, bytes]) -> list[CheckedBody]:
         """Return the transactions that would be valid if their signatures were. The results must
         never enter the mempool.
         """
-        digests = self._digester.digest_transfers(list(bodies.values()))
-        results = [
-            self._verify_raw_transaction(raw, body_id, digest, skips_signatures=True)
-            for (body_id, raw), digest in zip(bodies.items(), digests, strict=True)
-        ]
+        results = self._decode_all(list(bodies.values()), bodies)
         return [result for result in results if isinstance(result, CheckedBody)]
 
-    def _verify_raw_transaction(
-        self, raw: bytes, body_id: BodyId, digest: TxDigest | None, skips_signatures: bool = False
-    ) -> BodyVerdict:
-        """Verify one transaction's encoding, fields and signatures, and return either the decoded
-        transaction or the reason why it is invalid.
+    def _decode_all(self, raws: list[bytes], ids: Iterable[BodyId]) -> list[BodyVerdict]:
+        digests = self._digester.digest_transfers(raws)
+        return [
+            self._decode(raw, body_id, digest)
+            for raw, body_id, digest in zip(raws, ids, digests, strict=True)
+        ]
+
+    def _decode(self, raw: bytes, body_id: BodyId, digest: TxDigest | None) -> BodyVerdict:
+        """Check one transaction's encoding and fields, and return either the decoded transaction
+        or the reason why it is invalid.
 
         `digest` is its precomputed digest if `raw` is known to be canonical, and None otherwise.
         """
@@ -87,33 +88,26 @@ class BodyChecker:
             return InvalidBody(body_id, RejectReason.BAD_FIELD, field_error)
         if digest is None:
             digest = self._digester.digest(transaction)
-        witnesses = transaction.witnesses
-        reason = None if skips_signatures else _find_tx_signature_error(witnesses, digest)
-        if reason is not None:
-            return InvalidBody(body_id, reason)
         idempotency_key = transaction.account + transaction.id
         return CheckedBody(raw, transaction, body_id, digest, idempotency_key)
 
 
-def _find_tx_signature_error(
-    witnesses: tuple[Witness, ...], digest: TxDigest
-) -> RejectReason | None:
-    """Return the first problem with a transaction's signatures, or None if all of them are
-    valid.
-    """
+def _verify_signatures(body: CheckedBody) -> BodyVerdict:
+    """Return `body` if all of its signatures are valid, or else the first problem with them."""
+    witnesses = body.transaction.witnesses
     if len(witnesses) != 1:  # the usual single signature needs none of these checks
         if not witnesses:
-            return RejectReason.NO_SIGNATURE
+            return InvalidBody(body.body_id, RejectReason.NO_SIGNATURE)
         if len(witnesses) > bounds.SIGNATURES_MAX:
-            return RejectReason.TOO_MANY_SIGNATURES
+            return InvalidBody(body.body_id, RejectReason.TOO_MANY_SIGNATURES)
         if any(left.key >= right.key for left, right in pairwise(witnesses)):
-            return RejectReason.UNSORTED_SIGNATURES
+            return InvalidBody(body.body_id, RejectReason.UNSORTED_SIGNATURES)
     for witness in witnesses:
         if witness.suite != SUITE_SECP256K1_EIP712:
-            return RejectReason.UNKNOWN_SUITE
-        if not verify_spend_signature(witness.key, digest, witness.signature):
-            return _classify_bad_signature(witness)
-    return None
+            return InvalidBody(body.body_id, RejectReason.UNKNOWN_SUITE)
+        if not verify_spend_signature(witness.key, body.digest, witness.signature):
+            return InvalidBody(body.body_id, _classify_bad_signature(witness))
+    return body
 
 
 def _classify_bad_signature(witness: Witness) -> RejectReason:
