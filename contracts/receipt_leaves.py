@@ -9,7 +9,7 @@ findings are stored separately (see `tallystick.network.proofs.aml_findings`). T
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
-from tallystick.common.errors import require_present
+from tallystick.common.errors import fail_invariant
 from tallystick.common.time_units import DAY_S
 from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.contracts.aml.rules.rolling_total import R04
@@ -131,7 +131,7 @@ def _encode_leaves_v2(
 
 
 _MONEY_MOVING_TYPES: Final = (Transfer, Issue, Payment, Seize, Redeem)
-_FIRST_INTERIM_STATUS: Final = min(INTERIM_STATUSES)
+_FIRST_INTERIM_STATUS: Final = int(min(INTERIM_STATUSES))
 
 
 def encode_resolved_leaves(block: BlockInput, payments: Sequence[ResolvedPayment]) -> list[bytes]:
@@ -169,37 +169,37 @@ def _encode_findings(
     """Encode each transaction's AML check results with a secret salt, so that they cannot be
     guessed from their hash. The result is empty for a transaction that no AML rule checked.
     """
-    seeds = [b""] * len(decisions)
-    for index, (checked_tx, decision) in enumerate(zip(block.transactions, decisions, strict=True)):
-        if decision.findings:
-            sender = require_present(
-                accounts[checked_tx.transaction.account],
-                "a transaction has AML findings, but its account does not exist",
-            )
-            seeds[index] = sender.seed + checked_tx.digest
+    seeds = []
+    for checked_tx, decision in zip(block.transactions, decisions, strict=True):
+        if not decision.findings:
+            seeds.append(b"")
+        elif (sender := accounts[checked_tx.transaction.account]) is not None:
+            seeds.append(sender.seed + checked_tx.digest)
+        else:
+            fail_invariant("a transaction has AML findings, but its account does not exist")
 
-    # Local names are faster in the loop.
-    measures = _MEASURES
-    one_payment = _ONE_PAYMENT
     encode = SHOWN_FINDINGS.encode
     encoded_findings = []
     for salt, decision in zip(blinds_for(seeds), decisions, strict=True):
         if not decision.findings:
             encoded_findings.append(b"")
             continue
-        rows = [
-            (
+        rows: list[object] = []
+        for finding in decision.findings:
+            unit, period_s = _MEASURES.get(finding.rule, _ONE_PAYMENT)
+            row = (
                 finding.rule,
                 finding.version,
                 finding.outcome,
-                *measures.get(finding.rule, one_payment),
+                unit,
+                period_s,
                 finding.observed_minor,
                 finding.threshold_minor,
                 finding.headroom_minor,
             )
-            for finding in decision.findings
-        ]
-        encoded_findings.append(encode((1, salt, [*rows, *decision.row_findings])))
+            rows.append(row)
+        rows += decision.row_findings
+        encoded_findings.append(encode((1, salt, rows)))
     return encoded_findings
 
 
