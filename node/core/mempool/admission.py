@@ -49,7 +49,7 @@ class BodyChecker:
 
         `ids` contains the body id of each transaction.
         """
-        # Two passes, because the interpreter and libsecp256k1 evict each other from the CPU's caches.
+        # Two passes are faster than one, in which decoding and libsecp256k1 would alternate.
         return [
             _verify_signatures(body) if isinstance(body, CheckedBody) else body
             for body in self._decode_all(raws, ids)
