@@ -23,6 +23,7 @@ BENCHES = {
     "many-banks": ("many_banks.main:main", "one bank with thirty counterparties, and its scaling"),
     "failover": ("failover:main", "the pause that a hub sees when a service instance is lost"),
     "footprint": ("footprint:main", "CPU time and memory, compared with the previous release"),
+    "interfaces": ("interfaces.main:main", "each feature through each interface, small and large"),
     "disk": ("disk:main", "disk use per block and per payment, on a node and in the books"),
     "storage": ("storage:main", "bytes and WAL per payment in a bank's PostgreSQL database"),
     "export": ("export:main", "Parquet export and verification: rate, memory and size"),

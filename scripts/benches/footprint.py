@@ -5,10 +5,7 @@ Each release creates its own sandbox. Neither figure includes waiting, so the ma
 
 import argparse
 import resource
-import secrets
-import subprocess
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -22,10 +19,10 @@ from benches.comparison import (
     prepare_releases,
 )
 from benches.runner import BenchParser, Result, log_progress, run_and_report
-from localnet.errors import ScriptError
+from benches.sandbox_runs import run_server, wait_until_ready, write_payment_file
 from localnet.network import find_free_ports
 from localnet.process_usage import list_process_tree, read_pss_mb, read_tree_cpu_s
-from localnet.releases import release_command, run_release_command
+from localnet.releases import run_release_command
 from tallystick.deploy.sandbox.layout import (
     CENTRAL_BANK,
     OTHER_BANK,
@@ -61,8 +58,8 @@ def _compare(folder: Path, options: argparse.Namespace) -> Result:
 def create_sandbox(release: Release) -> None:
     log_progress(f"creating a sandbox: {release.name}")
     release.folder.mkdir()
-    with _run_server(release, "sandbox", f"--base-port={find_free_ports(PORT_COUNT)}") as process:
-        _wait_until_ready(process)
+    with run_server(release, "sandbox", f"--base-port={find_free_ports(PORT_COUNT)}") as process:
+        wait_until_ready(process)
 
 
 def measure_footprint(release: Release, row_count: int) -> Samples:
@@ -70,13 +67,13 @@ def measure_footprint(release: Release, row_count: int) -> Samples:
     sandbox = Sandbox.load(release.folder / "sandbox")
     payee = sandbox.other.locate_wallet_file("bob", "account").read_text()
     run_command = partial(_measure_command, release, sandbox.own.folder)
-    with _run_server(release, "sandbox") as process:
-        _wait_until_ready(process)
+    with run_server(release, "sandbox") as process:
+        wait_until_ready(process)
         yield SECOND_START, read_tree_cpu_s(process.pid)
         for _ in range(COMMAND_RUNS):
             yield PAYMENT, run_command("pay", payee, "0.01", "EUR", "--as=alice")
             yield IDLE_SETUP, run_command("bank", "setup")
-        file = _write_payment_file(release.folder, payee, row_count)
+        file = write_payment_file(release.folder, payee, row_count, "EUR")
         start_s = read_tree_cpu_s(process.pid)
         run_command("pay", f"--file={file}", f"--batch={file.stem}", "--as=alice")
         yield FILE_ROW, 1_000 * (read_tree_cpu_s(process.pid) - start_s) / row_count
@@ -91,40 +88,12 @@ def _measure_command(release: Release, folder: Path, *arguments: str) -> float:
     return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
 
 
-def _write_payment_file(folder: Path, payee: str, row_count: int) -> Path:
-    file = folder / f"payments-{secrets.token_hex(4)}.csv"
-    rows = (f"{number},{payee},0.01,EUR\n" for number in range(row_count))
-    file.write_text("id,creditor,amount,asset\n" + "".join(rows))
-    return file
-
-
 def _measure_bank_memory(release: Release) -> float:
     """Start one of the sandbox's banks as its operator would, and return its memory once ready."""
     with ExitStack() as servers:
         for party in CENTRAL_BANK, OTHER_BANK:
             config = f"--config=sandbox/{party}/node/node.toml"
-            servers.enter_context(_run_server(release, "node", "run", config))
-        bank = servers.enter_context(_run_server(release, "bank", "run", f"sandbox/{OWN_BANK}"))
-        _wait_until_ready(bank)
+            servers.enter_context(run_server(release, "node", "run", config))
+        bank = servers.enter_context(run_server(release, "bank", "run", f"sandbox/{OWN_BANK}"))
+        wait_until_ready(bank)
         return sum(map(read_pss_mb, list_process_tree(bank.pid)))
-
-
-@contextmanager
-def _run_server(release: Release, *arguments: str) -> Iterator[subprocess.Popen[bytes]]:
-    command = [*release_command(release.python), *arguments, "--json"]
-    with (
-        (release.folder / "servers.log").open("a") as log,
-        subprocess.Popen(
-            command, cwd=release.folder, stdout=subprocess.PIPE, stderr=log
-        ) as process,
-    ):
-        try:
-            yield process
-        finally:
-            process.terminate()
-
-
-def _wait_until_ready(process: subprocess.Popen[bytes]) -> None:
-    """With `--json`, a server prints nothing until it is ready."""
-    if process.stdout is None or not process.stdout.readline().startswith(b"{"):
-        raise ScriptError(f"{process.args!r} did not start")

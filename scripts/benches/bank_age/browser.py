@@ -5,13 +5,13 @@ import re
 from collections.abc import Mapping
 from http import HTTPStatus
 from http.client import HTTPResponse
+from pathlib import Path
 from urllib.error import HTTPError
 from urllib.parse import urlencode
 from urllib.request import HTTPCookieProcessor, HTTPSHandler, ProxyHandler, Request, build_opener
 
-from benches.bank_age.banks import Bank
 from localnet.errors import ScriptError
-from localnet.network import BOOKS, COMMAND_TIMEOUT_S
+from localnet.network import COMMAND_TIMEOUT_S
 from localnet.waiting import wait_until
 from tallystick.network.transport.https_client import pinned_tls_context
 
@@ -23,11 +23,12 @@ _CSRF_FIELD = 'name="mark" value="([^"]+)"'
 class Browser:
     """Opens pages with a session, and routes with the user's token."""
 
-    def __init__(self, bank: Bank, user: str) -> None:
-        self._url, certificate = bank.party.get_endpoint(BOOKS)
+    def __init__(
+        self, url: str, certificate: Path, token: str, body_bytes_max: int = BODY_BYTES_MAX
+    ) -> None:
+        self._url, self._body_bytes_max = url, body_bytes_max
         https = HTTPSHandler(context=pinned_tls_context(certificate))
         self._opener = build_opener(ProxyHandler({}), https, HTTPCookieProcessor())
-        token = bank.party.token(user)
         self._opener.addheaders = [("Origin", self._url), ("Authorization", f"Bearer {token}")]
         self._csrf_token = self.find("/sign-in", _CSRF_FIELD)
         self.open("/sign-in", {"token": token, "next": "/rules"})
@@ -45,7 +46,7 @@ class Browser:
             with self._opener.open(request, timeout=COMMAND_TIMEOUT_S) as response:
                 if "/sign-in" in response.url and not path.startswith("/sign-in"):
                     return HTTPStatus.UNAUTHORIZED, b""
-                return response.status, _read_body(response)
+                return response.status, _read_body(response, self._body_bytes_max)
         except HTTPError as error:
             return error.code, error.read()
 
@@ -61,11 +62,11 @@ class Browser:
         return wait_until(search, f"{path} does not contain {pattern}", interval_s=2)[1]
 
 
-def _read_body(response: HTTPResponse) -> bytes:
+def _read_body(response: HTTPResponse, bytes_max: int) -> bytes:
     """Return the start of a body, or the first event of a stream."""
     if response.headers.get_content_type() == "text/event-stream":
         return next((line for line in response if line.startswith(b"data:")), b"")
-    body = response.read(BODY_BYTES_MAX)
+    body = response.read(bytes_max)
     while response.read(BODY_BYTES_MAX):
         pass
     return body

@@ -19,6 +19,7 @@ from benches.bank_age.population import AGED, FORMER_PEER, build_person
 from benches.runner import Result
 from localnet.errors import ScriptError
 from localnet.hub_messages import Order
+from localnet.network import BOOKS
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.books.app.pages import PAGES
 from tallystick.services.books.app.routes import ROUTES
@@ -52,7 +53,8 @@ class PageVisits:
     ) -> None:
         """`order` is an outgoing payment of the busiest customer."""
         self._bank, self._order, self._read_cpu_s = bank, order, read_cpu_s
-        self._browsers = {user: Browser(bank, user) for user in USERS}
+        endpoint = bank.party.get_endpoint(BOOKS)
+        self._browsers = {user: Browser(*endpoint, bank.party.token(user)) for user in USERS}
         self._find = self._browsers[OFFICER].find
         self._values = {"account": bank.account, "table": "alerts", "day": str(day)}
 
