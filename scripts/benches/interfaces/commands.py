@@ -105,13 +105,13 @@ def import_list(site: Site, size: int) -> int:
 
 
 @COMMANDS.add(cases.SCREENING)
-def screen_names(site: Site, size: int) -> int:
-    names = _write_list(site, size)
-    _import_list(site)
+def screen_name(site: Site, size: int) -> int:
+    name = _write_list(site, size)[-1]
+    entry_count = _import_list(site)
+    arguments = "fraud", "screening", "check", name, *_FRAUD
     with site.stopwatch:
-        arguments = "fraud", "screening", "check", *names, *_FRAUD
         output = run_tallystick(site.folder, *arguments, exit_codes=[_EXIT_HIT]).stdout
-    return sum(f"NK-{number}-" in output for number in range(size))
+    return entry_count if f"NK-{size - 1}-" in output else 0
 
 
 def _write_list(site: Site, size: int) -> list[str]:

@@ -1,6 +1,7 @@
 """The HTTP routes of the books service and the ISO 20022 gateway."""
 
 import json
+import re
 import uuid
 from datetime import UTC, datetime
 from random import Random
@@ -14,6 +15,8 @@ from localnet.waiting import wait_until
 from tallystick.hub import HubClient
 
 ROUTES: Final = cases.Interface("route")
+PAGE_SIZE: Final = 200
+_POSITION: Final = re.compile(rb'"place": ?"(\d+-\d+)"')
 
 
 @ROUTES.add(cases.BALANCE)
@@ -25,7 +28,15 @@ def read_balance(site: Site, size: int) -> int:
 
 @ROUTES.add(cases.HISTORY)
 def read_history(site: Site, size: int) -> int:
-    return _read_account(site, size, f"history?limit={size}").count(b'"settled"')
+    site.fill_history(size)
+    browser, cursor = site.sign_in("alice"), ""
+    path = f"/v1/accounts/{site.payer}/history?asset={HISTORY_ASSET}&limit={min(size, PAGE_SIZE)}"
+    positions: list[bytes] = []
+    with site.stopwatch:
+        while len(positions) < size and (found := _POSITION.findall(fetch(browser, path + cursor))):
+            positions += found
+            cursor = f"&before={found[-1].decode()}"
+    return len(set(positions))
 
 
 @ROUTES.add(cases.STATEMENT)

@@ -10,8 +10,8 @@ from localnet.process_usage import list_process_tree
 from localnet.waiting import wait_until
 
 QUIET_WINDOW_S: Final = 0.1
-QUIET_CORES: Final = 0.15
-"""Servers that use less than this during a window have finished their work."""
+QUIET_CORES: Final = 0.35
+"""Servers that use less during a window have finished their work. Idle ones use about 0.15."""
 
 
 class Stopwatch:

@@ -54,7 +54,8 @@ def test_cpu_time_includes_a_command():
 @pytest.mark.long
 @pytest.mark.timeout(1_200)
 def test_every_case_succeeds_in_a_sandbox(tmp_path):
-    assert main(["--json", str(report := tmp_path / "report.json")]) == 0
+    report = tmp_path / "report.json"
+    assert main(["--json", str(report)]) == 0
     result = json.loads(report.read_text())
     measured = [each for name, each in INTERFACES.items() if name not in result["skipped"]]
     assert len(result["rows"]) == sum(len(each.cases) for each in measured)
