@@ -25,8 +25,11 @@ const NOT_ACCEPTED_STATUSES = [400, 401, 403, 413, 429];
  * pruned block, and no valid response.
  */
 const [UNUSED, PRUNED, USED, NO_RESPONSE] = ["never", "pruned", "used", "silent"];
-/** The pauses before each further round over overloaded nodes. */
-const OVERLOAD_DELAYS_MS = [250, 500, 1_000];
+/** The pauses before each further round over the nodes, by the code of a temporary refusal. */
+const RETRY_DELAYS_MS = new Map([
+  ["OVERLOADED", [250, 500, 1_000]],
+  ["QUOTA_SPENT", Array(30).fill(1_000)], // a quota is per second
+]);
 
 /** Posts one transaction, with its payee credential unless that is null. */
 function postTransaction(node, raw, payeeCredential) {
@@ -46,8 +49,8 @@ export class ServerClient {
   /**
    * Submits the same bytes to one node after another until one returns the receipt. Throws
    * `Refused` only if the network's protocol level is too low, or if f+1 nodes refuse them and no
-   * node may have accepted them. While nodes are overloaded, they are all tried again a few times.
-   * `payeeCredential` is text or null.
+   * node may have accepted them. While nodes are overloaded or the caller's quota is spent, they are
+   * all tried again for a limited time. `payeeCredential` is text or null.
    */
   async submit(raw, transaction, digest, payeeCredential = null) {
     await this.#levelGuard.check(transaction);
@@ -78,8 +81,9 @@ export class ServerClient {
       return null;
     };
     let outcome = await hedgeRequests(this.nodes, submitTo);
-    for (const delayMs of OVERLOAD_DELAYS_MS) {
-      if (outcome !== null || !refusals.some(({ code }) => code === "OVERLOADED")) break;
+    for (let round = 0; outcome === null; round++) {
+      const delayMs = refusals.map(({ code }) => RETRY_DELAYS_MS.get(code)?.[round]).find(Boolean);
+      if (delayMs === undefined) break;
       await new Promise((resolve) => setTimeout(resolve, delayMs));
       refusals = [];
       outcome = await hedgeRequests(this.nodes, submitTo);

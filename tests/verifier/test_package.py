@@ -577,6 +577,30 @@ def test_credential_is_sent_despite_overload(app: Path, network: RunningNetwork)
     assert json.loads(output) == ["SETTLED", [str(credential)]]
 
 
+QUOTA_SCRIPT = """
+import { readFileSync } from "node:fs";
+import { Network, open } from "tallystick";
+const bank = await open("tallystick-demo", { as: "bank-a" });
+const spent = { status: 429, bytes: new TextEncoder().encode('{"code": "QUOTA_SPENT"}') };
+const bodies = [];
+const node = async (method, path, body) =>
+  path === "/v1/transactions" && bodies.push(body) <= 4 ? spent : bank.nodes[0](method, path, body);
+const genesis = readFileSync("tallystick-demo/genesis.json");
+const client = new Network({ genesis, nodes: [node], secret: bank.secret });
+const { status } = await client.pay(process.argv[2], "1.00", "USD");
+console.log(JSON.stringify([status, bodies.length, new Set(bodies).size]));
+"""
+
+
+def test_same_bytes_are_sent_until_the_quota_admits_them(
+    app: Path, network: RunningNetwork
+) -> None:
+    (app / "quota.js").write_text(QUOTA_SCRIPT)
+    with network.blocking_wallet("bank-b") as shop:
+        output = run_command("node", "quota.js", shop.account.hex(), folder=app)
+    assert json.loads(output) == ["SETTLED", 5, 1]
+
+
 GUARD_SCRIPT = """
 import { readFileSync } from "node:fs";
 import { Network, open } from "tallystick";
