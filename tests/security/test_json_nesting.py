@@ -76,16 +76,16 @@ def test_opening_keystore_keeps_recursion_limit() -> None:
     assert completed.stdout.strip() == "True"
 
 
-@pytest.mark.parametrize(("openings", "taken"), [(BRACKETS_MAX, True), (BRACKETS_MAX + 1, False)])
-def test_response_with_too_many_brackets_is_refused(openings: int, taken: bool) -> None:
-    # One opening for the object, one for `results`, and the rest in an unknown field.
-    padding = msgspec.json.encode([[] for _ in range(openings - 3)])
-    response = _json_response(b'{"results":[],"news":' + padding + b"}")
-    if taken:
-        assert read_json(response, SubmitResponse).results == ()
-    else:
-        with pytest.raises(Untrusted, match="brackets"):
-            read_json(response, SubmitResponse)
+def test_response_is_limited_in_depth_and_not_in_length() -> None:
+    long = _json_response(
+        b'{"results":[],"news":' + msgspec.json.encode([[]] * BRACKETS_MAX) + b"}"
+    )
+    assert read_json(long, SubmitResponse).results == ()
+    deep = _json_response(
+        b'{"results":[],"news":' + b"[" * BRACKETS_MAX + b"]" * BRACKETS_MAX + b"}"
+    )
+    with pytest.raises(Untrusted, match="nested brackets"):
+        read_json(deep, SubmitResponse)
 
 
 def test_keystore_with_too_many_brackets_is_refused(tmp_path: Path) -> None:

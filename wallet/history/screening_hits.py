@@ -27,7 +27,7 @@ from tallystick.wallet.errors import (
 )
 from tallystick.wallet.history.books_http import NO_BOOKS, NO_BOOKS_HINT
 from tallystick.wallet.transport.endpoints import Endpoints, HttpAnswer, Silent
-from tallystick.wallet.transport.responses import HexText, error_from_http_response
+from tallystick.wallet.transport.responses import HexText, error_from_http_response, read_json
 
 T = TypeVar("T")
 HitState = Literal["open", "cleared", "confirmed"]
@@ -392,10 +392,7 @@ class ScreeningHits:
                 continue
             if response.status != 200:
                 raise _error_from_response(response)
-            try:  # A large case has more brackets than `read_json` accepts.
-                return msgspec.json.decode(response.body, type=response_type)
-            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-                raise Untrusted(f"{response.node} returned a malformed response: {error}") from None
+            return read_json(response, response_type)
         raise Unreachable("the books service did not respond")
 
 

@@ -5,6 +5,8 @@ Unknown fields are ignored for compatibility with newer nodes. A malformed respo
 `Untrusted`, the same as a false one.
 """
 
+import re
+from itertools import accumulate
 from typing import Annotated, Any, Final, Literal, TypeVar
 
 import msgspec
@@ -21,12 +23,12 @@ HexText = Annotated[str, Meta(pattern="^([0-9a-f]{2})*$")]
 State = Literal["refused", "pending", "received", "accepted", "waiting", "final"]
 
 BRACKETS_MAX: Final = 8_192
-"""Maximum number of opening brackets and braces in a JSON response.
+"""Maximum number of brackets and braces that are open at once in a JSON response.
 
-The largest valid response has a few hundred, or a few thousand after many validator set changes.
-This limits nesting depth: msgspec recurses up to Python's recursion limit, which an application's
-libraries may have raised far enough to overflow the C stack.
+msgspec recurses up to Python's recursion limit, which an application's libraries may have raised
+far enough to overflow the C stack.
 """
+_ALL_BUT_BRACKETS: Final = re.compile(rb'(?:"(?:[^"\\]++|\\.)*+"?|[^"\[\]{}]++)++', re.DOTALL)
 
 STATE_RANK: Final = {
     "refused": 0,
@@ -189,10 +191,10 @@ def read_json(response: HttpAnswer, type_: type[T]) -> T:
     """
     if response.status != 200:
         raise error_from_http_response(response)
-    if _has_too_many_brackets(response):
+    if _is_nested_too_deeply(response):
         raise Untrusted(
             f"{response.node} returned JSON that is too complex to parse safely: it has more than "
-            f"{BRACKETS_MAX} brackets"
+            f"{BRACKETS_MAX} nested brackets"
         )
     try:
         return msgspec.json.decode(response.body, type=type_)
@@ -214,7 +216,7 @@ def error_from_http_response(response: HttpAnswer) -> WalletError:
     """Convert a non-200 HTTP response to the matching `WalletError`."""
     try:
         problem = msgspec.json.decode(
-            b"" if _has_too_many_brackets(response) else response.body, type=Problem
+            b"" if _is_nested_too_deeply(response) else response.body, type=Problem
         )
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return Untrusted(
@@ -225,8 +227,13 @@ def error_from_http_response(response: HttpAnswer) -> WalletError:
     return from_problem(problem.code, detail, quota)
 
 
-def _has_too_many_brackets(response: HttpAnswer) -> bool:
-    return response.body.count(b"[") + response.body.count(b"{") > BRACKETS_MAX
+def _is_nested_too_deeply(response: HttpAnswer) -> bool:
+    if response.body.count(b"[") + response.body.count(b"{") <= BRACKETS_MAX:
+        return False
+    brackets = _ALL_BUT_BRACKETS.sub(b"", response.body)
+    return (
+        max(accumulate(1 if each in b"[{" else -1 for each in brackets), default=0) > BRACKETS_MAX
+    )
 
 
 def read_account_response(response: HttpAnswer) -> AccountAnswer | SignedAccountResponse:
