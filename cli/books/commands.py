@@ -302,7 +302,7 @@ def restore(
     Before you restore, stop every service that uses the books database. If the command is
     interrupted, run it again. A bank with a bank.toml uses `bank restore` instead.
     """
-    from tallystick.deploy.bank.books_restore import ERASURE_LOGS_LOST, restore_books
+    from tallystick.deploy.bank.books_restore import REPEAT_ERASURES, restore_books
     from tallystick.deploy.bank.record_kinds import KINDS
     from tallystick.services.books.backup import restoration
 
@@ -312,11 +312,7 @@ def restore(
     )
     created_at = _confirm_restore(source, yes=yes, is_quiet=as_json and yes)
     result = restore_books(settings, config, KINDS, source)
-    warnings = [] if result.had_erasure_log else [f"Warning: {ERASURE_LOGS_LOST}"]
-    if keys_only and result.had_erasure_log:
-        warnings.append(
-            "Warning: If keys were lost, repeat the legal hold changes since their backup."
-        )
+    warnings = [f"Warning: {REPEAT_ERASURES}"]
     if result.screening.is_screening:
         warnings.append(_SCREENING_RESTORED)
     if result.repaired.remaining:
@@ -348,7 +344,6 @@ def restore(
         "created_at": created_at,
         "records_erased": result.repaired.records,
         "previous_store": None if result.previous_store is None else str(result.previous_store),
-        "erasure_log_found": result.had_erasure_log,
         "sanctions_lists_kept": result.screening.lists,
         "confirmed_hits_kept": result.screening.hits,
         "hits_reopened": result.screening.reopened,

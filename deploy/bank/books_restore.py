@@ -16,10 +16,11 @@ from tallystick.services.runtime.books_config import (
 )
 from tallystick.wallet.transport.network_file import NetworkFile
 
-ERASURE_LOGS_LOST: Final = (
-    "The erasure logs may be incomplete. Repeat each erasure made after the keys' recovery point"
-    " with `tallystick personal-data repair --certificate FILE`, and place later legal holds again."
+REPEAT_ERASURES: Final = (
+    "If the key database was lost or restored, repeat each erasure made after its recovery point"
+    " with `tallystick personal-data repair --certificate FILE`, and later changes of legal holds."
 )
+"""Every restore says this, because a key database does not show what it has lost."""
 
 
 def restore_books(

@@ -7,7 +7,7 @@ from typing import Final
 
 from tallystick.common.errors import OperationalError, format_error
 from tallystick.common.path_checks import path_exists
-from tallystick.deploy.bank.books_restore import ERASURE_LOGS_LOST
+from tallystick.deploy.bank.books_restore import REPEAT_ERASURES
 from tallystick.deploy.bank.layout import BankFolder
 from tallystick.deploy.bank.restore_record import RESTORE_RECORD
 from tallystick.deploy.bank.services import NODE, SETTINGS_FILES
@@ -17,6 +17,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.node.config import load_config as load_node
 from tallystick.node.storage.folder_lock import has_node_data
 from tallystick.services.books.backup.restoration import RestoreResult
+from tallystick.services.books.backup.sqlite_store import list_replaced_stores
 from tallystick.services.compliance.screening.lists import list_versions
 from tallystick.services.fraud.config import load_config as load_fraud
 from tallystick.services.fraud.config import query_books
@@ -28,16 +29,13 @@ _OFFICERS_SUBJECTS: Final = ("freezes", "conflicts", "hits", "payments", "approv
 """The findings of `check_bank` that wait for officers and approvers."""
 
 
-def list_tasks_before_start(
-    folder: BankFolder, result: RestoreResult, *, is_store_replaced: bool
-) -> Iterator[Finding]:
+def list_tasks_before_start(folder: BankFolder, *, is_store_replaced: bool) -> Iterator[Finding]:
     """Yield the tasks up to the start of the services, in the order in which they are due."""
     path = quote(str(folder.path))
     if path_exists(folder.path / RESTORE_RECORD):
         message = "Repeat the edits of bank.toml since the backup. Keep the gateway's last account."
         yield warning_finding("settings", message, f"After an edit: tallystick bank setup {path}")
-    if not result.had_erasure_log:
-        yield warning_finding("erasures", ERASURE_LOGS_LOST)
+    yield warning_finding("erasures", REPEAT_ERASURES)
     if is_store_replaced and are_postgres(load_books(folder.books_config).database):
         yield warning_finding("grants", "Grant every role but `analyst` its privileges again.")
     if path_exists(folder.reserve_config):
@@ -67,7 +65,8 @@ def list_tasks_after_start(
         yield from _list_screening_tasks(folder)
     message = "Make a new backup."
     if result.previous_store is not None:
-        message += f" Delete {result.previous_store} once you no longer need its cases."
+        stores = ", ".join(map(str, list_replaced_stores(result.previous_store)))
+        message += f" Delete each replaced store once you no longer need its cases: {stores}."
     yield warning_finding("backup", message)
 
 

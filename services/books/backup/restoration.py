@@ -76,8 +76,6 @@ class RestoreResult:
     repaired: RepairResult
     previous_store: Path | None
     """Where the replaced SQLite file was kept."""
-    had_erasure_log: bool
-    """False if both databases were lost, are newer than that loss, or came from other tools."""
     screening: PreservedScreening
     last_block_ms: int
     """The time of the restored store's last block. The bank's own records end about then."""
@@ -94,7 +92,7 @@ async def restore(
         OperationalError, OSError: The backup does not fit, a service is running, or a step failed.
     """
     store = open_backup_store(url)
-    current_screening, previous_store, had_erasure_log = ScreeningState(), None, False
+    current_screening, previous_store = ScreeningState(), None
     if (folder := source.folder) is None:
         await asyncio.to_thread(_adopt_databases, store, vault, genesis, source.erased)
     else:
@@ -103,7 +101,7 @@ async def restore(
             raise OperationalError(f"{folder} is a backup from a different network")
         if not source.keys_only:
             current_screening = await asyncio.to_thread(_read_current_screening, store, manifest)
-        previous_store, had_erasure_log = await asyncio.to_thread(
+        previous_store = await asyncio.to_thread(
             _restore_files, store, vault, folder, manifest, source
         )
     books = Books(open_database(url), genesis, vault=vault)
@@ -117,7 +115,7 @@ async def restore(
         last_block_ms = genesis.created_ms
         with suppress(Refused):  # the books have no block yet, or must rebuild their tables
             last_block_ms = await books.run_query(lambda snapshot: snapshot.as_of.time_ms)
-        return RestoreResult(repaired, previous_store, had_erasure_log, screening, last_block_ms)
+        return RestoreResult(repaired, previous_store, screening, last_block_ms)
     finally:
         await books.database.close()
 
@@ -153,10 +151,8 @@ def _read_current_screening(store: BackupStore, manifest: Manifest) -> Screening
 
 def _restore_files(
     store: BackupStore, vault: Vault, folder: Path, manifest: Manifest, source: RestoreSource
-) -> tuple[Path | None, bool]:
-    """Restore the keys and then the store. Return where the previous store was moved, if anywhere,
-    and whether a current erasure log was available.
-    """
+) -> Path | None:
+    """Restore the keys and then the store. Return where the previous store was moved, if any."""
     secret = manifest.store_secret
     store_file = folder / STORE_FILES[manifest.engine]
     if not source.keys_only:
@@ -182,7 +178,6 @@ def _restore_files(
             _require_intact_key_database(vault.keys)
         is_paired = has_keys and vault.keys.read(lambda keys: is_paired_with(keys, secret))
         is_same_store = _check_current_store(store, secret, source)
-        has_store_log = False
         if secret is not None:
             if key_backup is not None:
                 _merge_keys(vault, key_backup, has_keys)
@@ -195,10 +190,8 @@ def _restore_files(
             vault.initialize(secret)
             key_reconciliation.log_erasures(vault, list(source.erased))
             if is_same_store:
-                has_store_log = bool(store.try_read(partial(_copy_erasure_log, vault)))
-        previous_store = None if source.keys_only else store.replace(store_file)
-        had_erasure_log = is_paired or has_store_log
-        return previous_store, had_erasure_log
+                store.try_read(partial(_copy_erasure_log, vault))
+        return None if source.keys_only else store.replace(store_file)
 
 
 def find_keys_file(folder: Path, manifest: Manifest, replacement: Path | None) -> Path | None:
@@ -236,13 +229,12 @@ def _check_current_store(store: BackupStore, secret: bytes | None, source: Resto
     return False
 
 
-def _copy_erasure_log(vault: Vault, connection: Connection) -> bool:
-    """Log the store's erasures in the key database, and return True."""
+def _copy_erasure_log(vault: Vault, connection: Connection) -> None:
+    """Log the store's erasures in the key database."""
     if inspect(connection).has_table(ERASED.name):
         query = select(ERASED.c.person).execution_options(yield_per=VALUES_PER_QUERY_MAX)
         for ids in connection.scalars(query).partitions():
             key_reconciliation.log_erasures(vault, ids)
-    return True
 
 
 def _has_personal_records(connection: Connection) -> bool:

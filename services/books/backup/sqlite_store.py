@@ -30,6 +30,7 @@ T = TypeVar("T")
 
 IDLE_WAIT_S: Final = 1.0
 """How long a restore waits for other processes to close the store."""
+_REPLACED: Final = ".replaced-"
 _SUFFIXES: Final = ("-wal", "-shm", "-journal", "")
 
 
@@ -85,7 +86,7 @@ class SqliteStore:
             self._write_temp_copy(path, temp_path)
             # The marker records where the previous store is moved, so a second run uses the same
             # path.
-            suffix = self._marker.read_text() or f".replaced-{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}"
+            suffix = self._marker.read_text() or f"{_REPLACED}{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}"
             self._write_marker(suffix)
             previous_store = self._sibling_path(suffix)
             already_moved = path_exists(previous_store)
@@ -161,3 +162,14 @@ def inherit_owner(path: Path, reference: Path) -> None:
 
 def _get_sqlite_error_name(error: Exception) -> str:
     return str(getattr(getattr(error, "orig", error), "sqlite_errorname", ""))
+
+
+def list_replaced_stores(latest: Path) -> list[Path]:
+    """Return a replaced store and those that earlier restores have kept, oldest first. A restore
+    that was interrupted late and run again leaves two, and the first has the lost records.
+    """
+    prefix = latest.name.rpartition(_REPLACED)[0] + _REPLACED
+    names = (path.name for path in latest.parent.iterdir())
+    return sorted(
+        latest.parent / name for name in names if name.startswith(prefix) and name.endswith("Z")
+    )

@@ -53,7 +53,8 @@ def test_erasure_survives_restore_of_earlier_backup(tmp_path, monkeypatch):
 
     for path in Path("books").glob("*.sqlite*"):
         path.unlink()
-    assert "erasure logs may be incomplete" in run_documented_command(restore)
+    for _ in range(2):  # the second run, as after an interruption, finds both databases
+        assert "repeat each erasure" in run_documented_command(restore)
     run_documented_command(f"tallystick personal-data show {IBAN} {CONFIG}")
     run_documented_command(f"{repair} --certificate erased.json")
     run_documented_command(f"tallystick personal-data show {IBAN} {CONFIG}", 1)

@@ -112,6 +112,7 @@ def restore(bank):
     """Run the guide's command, and return the messages of the required tasks."""
     command = shlex.split(find_block("bank restore").replace("$BANK", str(bank.folder)))
     tasks = json.loads(run(*command[1:], "--json", code=3).stdout)["tasks"]
+    assert "erasures" in [task["subject"] for task in tasks]
     return {task["subject"]: task["message"] for task in tasks if task["required"]}
 
 

@@ -16,6 +16,7 @@ from tallystick.common.errors import OperationalError
 from tallystick.deploy.bank.record_kinds import KINDS
 from tallystick.services.books.backup import key_reconciliation
 from tallystick.services.books.backup.postgres_store import build_client_settings
+from tallystick.services.books.backup.sqlite_store import list_replaced_stores
 from tallystick.services.books.backup.stores import open_backup_store
 from tallystick.services.books.people.erasure import load_subject_data
 from tallystick.services.compliance.cases.customer_freezes import freeze_customer
@@ -134,7 +135,7 @@ async def test_restore_keeps_later_erasures_and_holds(site):
             lambda store: store.execute(text("CREATE TABLE later (a int)"))
         )
     result = await site.restore(site.backup)
-    assert (result.repaired.records, result.had_erasure_log) == (4, True)
+    assert result.repaired.records == 4
     assert await site.state() == ONLY_MAX
     async with site.running() as books:
         assert books.keys.search_persons("Erika Mustermann") == []
@@ -159,18 +160,10 @@ async def test_erasures_are_reapplied_after_any_loss(site, server, lost):
     if lost == "key backup":
         site.backup.keys_file.unlink()
     erased_ids = ids if lost == "both" else ()
-    result = await site.restore(
-        site.backup, erased=erased_ids, keys_only=lost == "keys, store kept"
-    )
-    assert result.had_erasure_log == (lost != "both")
+    await site.restore(site.backup, erased=erased_ids, keys_only=lost == "keys, store kept")
     assert await site.state() == ONLY_MAX
     with site.open_key_vault() as vault:
         assert vault.filter_not_erased(ids) == set()
-
-
-@only_sqlite
-async def test_databases_that_other_tools_restored_may_lack_erasures(site):
-    assert not (await site.restore(Mock(folder=None))).had_erasure_log
 
 
 async def test_restore_reads_messages_only_after_a_purge_has_ended(site, monkeypatch):
@@ -260,7 +253,13 @@ async def test_new_store_with_old_keys_alerts_and_is_restorable(site):
 
 
 @only_sqlite
-async def test_new_key_store_is_not_treated_as_erasure_log(site):
+async def test_repeated_restore_lists_the_first_replaced_store_too(site):
+    stores = [(await site.restore(site.backup)).previous_store for _ in range(2)]
+    assert list_replaced_stores(stores[1]) == stores
+
+
+@only_sqlite
+async def test_new_key_store_does_not_replace_the_key_backup(site):
     await site.erase_erika()
     for path in site.folder.glob("*.sqlite*"):
         path.unlink()
@@ -268,7 +267,8 @@ async def test_new_key_store_is_not_treated_as_erasure_log(site):
     moved_keys = site.backup.keys_file.rename(site.folder / "moved-keys")
     with pytest.raises(OperationalError, match="--keys"):
         await site.restore(site.backup)
-    assert not (await site.restore(site.backup, keys_file=moved_keys)).had_erasure_log
+    await site.restore(site.backup, keys_file=moved_keys)
+    assert (await site.state())[1] == []
 
 
 @only_sqlite
