@@ -139,7 +139,7 @@ class IsoConfig:
     message_grace_s: int = 5
     """Seconds after which another bank's credit that has a UETR but no message opens a case. Its
     amount is then blocked. If a restore has lost the message, a credit to the settlement or root
-    account waits until ten minutes after the restore.
+    account waits until the services have run for ten minutes.
     """
     banks_without_messages: tuple[str, ...] = ()
     """The names of the banks whose credits need no message. Their debtors are not screened."""

@@ -26,7 +26,7 @@ from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.changes import Topic, announce, change_rows
 
 RESTORE_GRACE_MS: Final = 600_000
-"""How long after a restore a credit can wait for its lost message without a hit."""
+"""How long the services may run after a restore before a credit without its message gets a hit."""
 APPROVAL_WARNING: Final = (
     "The database was restored, and a decline may have been lost. Ask the other approvers first."
 )
@@ -47,20 +47,25 @@ def select_lost_in_restore(snapshot: ReadSnapshot, legs: Sequence[CreditLeg]) ->
     return {leg for leg in announced if read_time_ms(snapshot, leg.position) <= restored_ms}
 
 
-def is_in_restore_grace(connection: Connection, now_ms: int) -> bool:
-    """Return whether credits can still wait for the messages that the latest restore has lost."""
-    return now_ms < read_restored_ms(connection) + RESTORE_GRACE_MS
+def is_in_restore_grace(connection: Connection, started_ms: int, now_ms: int) -> bool:
+    """Return whether credits can still wait for the messages that the latest restore has lost.
+
+    The time before the caller's start (`started_ms`) does not count, because a stopped bank fetches
+    no messages.
+    """
+    restored_ms = read_restored_ms(connection)
+    return bool(restored_ms) and now_ms < max(restored_ms, started_ms) + RESTORE_GRACE_MS
 
 
 def select_awaited_credits(
-    snapshot: ReadSnapshot, bank: int, legs: Sequence[CreditLeg], now_ms: int
+    snapshot: ReadSnapshot, bank: int, legs: Sequence[CreditLeg], started_ms: int, now_ms: int
 ) -> set[CreditLeg]:
     """Return those of these credits without a message that need no hit yet.
 
     Only a pooled account's can wait, because the hub books nothing without the message. A customer
     could spend a credit to their own account.
     """
-    if not legs or not is_in_restore_grace(snapshot.connection, now_ms):
+    if not legs or not is_in_restore_grace(snapshot.connection, started_ms, now_ms):
         return set()
     pooled_accounts = list_pooled_accounts(snapshot, bank)
     return select_lost_in_restore(snapshot, [leg for leg in legs if leg.payee in pooled_accounts])

@@ -41,7 +41,7 @@ class MissingMessages:
         self._books, self._vault, self._clock_ms = screener.books, screener.vault, clock_ms
         self._position = self._seen_position = self._seen_ms = 0
         """The credits up to `_seen_position` are checked a grace period after `_seen_ms`."""
-        self._server, self._is_in_grace = "", False
+        self._server, self._is_in_grace, self._started_ms = "", False, clock_ms()
 
     async def hold_credits(self) -> bool:
         """Check a page of credits whose grace period is over, and return whether more are due."""
@@ -61,7 +61,8 @@ class MissingMessages:
             return [], self._position, False
         if (server := read_server_identity(connection)) != self._server:  # hits may be lost
             self._server, self._position, self._seen_position = server, 0, 0
-        if (is_in_grace := is_in_restore_grace(connection, now_ms)) != self._is_in_grace:
+        is_in_grace = is_in_restore_grace(connection, self._started_ms, now_ms)
+        if is_in_grace != self._is_in_grace:
             self._is_in_grace, self._position = is_in_grace, 0
         if (after := max(self._position, search.position)) >= self._seen_position:
             self._seen_position, self._seen_ms = snapshot.last_position, now_ms
@@ -75,7 +76,7 @@ class MissingMessages:
             and str(leg.payer_bank) not in search.exempt_banks.split()
         ]
         legs = [leg for leg, message in match_messages(snapshot, self._vault, legs) if not message]
-        awaited = select_awaited_credits(snapshot, search.bank, legs, now_ms)
+        awaited = select_awaited_credits(snapshot, search.bank, legs, self._started_ms, now_ms)
         legs = [leg for leg in legs if leg not in awaited]
         overdue = build_credits(snapshot, search.bank, legs, now_ms) if legs else []
         return overdue, min(last, self._seen_position), has_more

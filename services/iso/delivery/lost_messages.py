@@ -111,7 +111,7 @@ class LostMessages:
         clock_ms: Callable[[], int] = unix_ms,
     ) -> None:
         self._books, self._vault, self._sender = books, vault, sender
-        self._bank, self._clock_ms = bank, clock_ms
+        self._bank, self._clock_ms, self._started_ms = bank, clock_ms, clock_ms()
         self._grace_ms, self._exempt_names = grace_s * 1_000, exempt_names
         self._position: int | None = None
         """The ledger position up to which payments have been read."""
@@ -191,7 +191,9 @@ class LostMessages:
             if message.needs_case and now_ms - message.detected_ms >= self._grace_ms:
                 overdue.add(leg)
         if requested := [leg for leg in overdue if self._missing[leg].retry_ms is not None]:
-            overdue -= await books.run_query(select_awaited_credits, self._bank, requested, now_ms)
+            overdue -= await books.run_query(
+                select_awaited_credits, self._bank, requested, self._started_ms, now_ms
+            )
         overdue_positions = {leg.position for leg in overdue}
         for positions in batched(overdue_positions):
             for credit, reason in await books.run_query(self._read_overdue_credits, positions):

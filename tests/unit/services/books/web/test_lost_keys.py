@@ -171,6 +171,17 @@ def test_only_a_pooled_credit_waits_for_a_lost_message_and_only_until_the_deadli
     assert count_hits() == 3
 
 
+def test_wait_for_a_lost_message_begins_when_the_service_starts(gateway):
+    gateway.run(gateway.search.start())
+    receive_without_message(gateway)
+    gateway.run(gateway.database.write(reopen_decisions, gateway.vault, gateway.ledger.now_ms + 1))
+    gateway.ledger.now_ms += 6 * RESTORE_GRACE_MS
+    count_hits = start_fraud_search(gateway)
+    assert count_hits() == 0
+    gateway.ledger.now_ms += RESTORE_GRACE_MS
+    assert count_hits() == 1
+
+
 def test_credit_whose_hit_is_unreadable_is_not_held_twice(gateway):
     restore_keys, count_hits = back_up_keys(gateway), start_fraud_search(gateway)
     receive_without_message(gateway)
