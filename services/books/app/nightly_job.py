@@ -15,6 +15,7 @@ from typing import Final
 import structlog
 from sqlalchemy import Connection
 
+from tallystick.common.background_pace import BackgroundPace
 from tallystick.common.child_processes import tallystick_command
 from tallystick.common.errors import OperationalError
 from tallystick.services.books.backup.key_reconciliation import (
@@ -53,7 +54,7 @@ async def run_nightly_job(
         await purge.scrub_keys(books)
     except OperationalError as error:  # the other steps do not depend on it
         scrub_error = error
-    if problems := await check_key_consistency(books):
+    if problems := await check_key_consistency(books, pace=BackgroundPace()):
         raise OperationalError(problems[0])
     if await books.database.read(purge.is_purge_due, now_ms):
         await purge.rotate_search_secret(books, kinds, start_timer(minutes))

@@ -7,12 +7,14 @@ reports a key as missing.
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, TypeVar
 
 from sqlalchemy import Column, ColumnElement, Connection, Row, func, select, tuple_
 
+from tallystick.common.background_pace import BackgroundPace
 from tallystick.services.compliance.screening.lists import MISSING_KEYS
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.store.encryption import decode_person_ids
@@ -73,15 +75,16 @@ class KeyStoreDifferences:
 
 
 async def find_key_store_differences(
-    books: Books, *, is_quick: bool = False
+    books: Books, *, is_quick: bool = False, pace: BackgroundPace | None = None
 ) -> KeyStoreDifferences:
     """Return the inconsistencies between the books database and its encryption keys.
 
     With `is_quick`, check the newest records, which older keys would miss, and one page of each
     other source. The erasure logs are then compared entirely only if their lengths differ.
+    With `pace`, rest between the queries.
     """
     with require_primary():
-        comparison = _Comparison(books)
+        comparison = _Comparison(books, pace)
         await comparison.check_records(is_quick)
         await comparison.check_erasures(is_quick)
     fingerprint = books.keys.cipher_for_identifiers.fingerprint
@@ -92,7 +95,8 @@ async def find_key_store_differences(
 
 
 class _Comparison:
-    def __init__(self, books: Books) -> None:
+    def __init__(self, books: Books, pace: BackgroundPace | None) -> None:
+        self._pace = pace
         self._database, self._keys = books.database, books.keys.keys
         self._is_own_log = ERASURES.c.fingerprint == books.keys.cipher_for_identifiers.fingerprint
         self.differences = KeyStoreDifferences()
@@ -152,9 +156,10 @@ class _Comparison:
 
     async def _read(self, column: Column[Any], work: Callable[[Connection], T]) -> T:
         """Run `work` on the database that has the column."""
-        if column.table.metadata is KEYS:
-            return await asyncio.to_thread(self._keys.read, work)
-        return await self._database.read(work)
+        async with self._pace.step() if self._pace else nullcontext():
+            if column.table.metadata is KEYS:
+                return await asyncio.to_thread(self._keys.read, work)
+            return await self._database.read(work)
 
 
 def _read_page(

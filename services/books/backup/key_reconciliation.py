@@ -26,6 +26,7 @@ from typing import Final
 import structlog
 from sqlalchemy import Connection
 
+from tallystick.common.background_pace import BackgroundPace
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.services.books.backup.key_comparison import find_key_store_differences
@@ -136,13 +137,15 @@ def _list_stale_kinds(
     return [kind for kind in kinds if kind.is_stale and kind.is_stale(connection, vault)]
 
 
-async def check_key_consistency(books: Books, *, is_quick: bool = False) -> list[str]:
+async def check_key_consistency(
+    books: Books, *, is_quick: bool = False, pace: BackgroundPace | None = None
+) -> list[str]:
     """Compare the books database with its encryption keys, update the operator alerts, and return
     their messages.
 
     Also remove any remains of deleted keys from the files of a small key database.
     """
-    differences = await find_key_store_differences(books, is_quick=is_quick)
+    differences = await find_key_store_differences(books, is_quick=is_quick, pace=pace)
     messages = differences.alert_messages()
     await books.database.write_durably(purge.record_current_secrets, books.keys)
     if await books.database.write(purge.has_lost_secret, books.keys):

@@ -251,6 +251,14 @@ async def test_hold_during_the_deletion_waits_and_is_refused(bank, monkeypatch, 
     assert ERIKA not in list_known(bank)
 
 
+async def test_nightly_comparison_of_the_keys_rests_between_its_queries(bank, monkeypatch):
+    rests = spy_on_rests(monkeypatch)
+    await check_key_consistency(bank.books)
+    assert rests.await_count == 0, "a restore or a start does not rest"
+    await nightly_job.run_nightly_job(bank.books, KINDS, None, unix_ms())
+    assert rests.await_count >= 10
+
+
 async def test_purge_waits_until_due_and_resumes_with_the_same_secret(bank, monkeypatch):
     monkeypatch.setattr(purge, "WRITER_WAIT_S", 0)
     monkeypatch.setattr(purge, "is_scrub_quick", lambda _: False)
