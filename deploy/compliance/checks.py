@@ -189,7 +189,7 @@ class _BankChecks:
             message = f"Stopped payments whose money may have left twice: {refused.conflicts:,}."
             yield error_finding("conflicts", message, "Tell your compliance officers now.")
         if refused_count := refused.total:
-            message = f"Blocks and freezes that the ledger has refused: {refused_count:,}."
+            message = f"Blocks and freezes that are not in force: {refused_count:,}."
             yield warning_finding("refusals", message, "Tell your compliance officers now.")
         pending_hits = find_pending_hits(snapshot, bank).values()
         outgoing = sum("open" in states.values() for states in pending_hits)

@@ -34,8 +34,8 @@ _OUTSTANDING: Final = {
     Phase.BLOCKING: "The amount is not blocked yet. If this persists, see the fraud service's log.",
     Phase.BLOCK_REFUSED: "The ledger refused to block the amount.",
     Phase.UNBLOCKABLE: (
-        "The amount is not blocked in full, for example because the account lacked free funds. "
-        f"{_BY_HAND}"
+        "The amount is not blocked in full, because the account lacked free funds or the payment "
+        f"ended before the ledger reserved them. {_BY_HAND}"
     ),
     Phase.UNCOVERED: (
         "The money was spent before it could be blocked. The block stops the account's debits "
