@@ -25,9 +25,6 @@ ESSENTIAL_TESTS = (
 )
 """The files and functions that the quick run includes, whatever they cost."""
 LONG_TESTS = {
-    "tests/e2e/tools/test_interfaces_bench.py::test_every_case_succeeds_in_a_sandbox": (
-        "creates a sandbox, and uses every feature on a large input"
-    ),
     "tests/chaos/test_instant_results.py::test_two_instances_give_both_hubs_each_result": (
         "founds its own production network, because it stops services and closes a business day"
     ),

@@ -23,6 +23,7 @@ from benches.sandbox_runs import run_server, wait_until_ready, write_payment_fil
 from localnet.network import find_free_ports
 from localnet.process_usage import list_process_tree, read_pss_mb, read_tree_cpu_s
 from localnet.releases import run_release_command
+from tallystick.deploy.bank.services import NODE, SETTINGS_FILES
 from tallystick.deploy.sandbox.layout import (
     CENTRAL_BANK,
     OTHER_BANK,
@@ -30,6 +31,7 @@ from tallystick.deploy.sandbox.layout import (
     PORT_COUNT,
     Sandbox,
 )
+from tallystick.deploy.settings_edits import apply_edits
 
 SECOND_START: Final = Row("second start", "sandbox", "CPU s", 0.5)
 PAYMENT: Final = Row("one payment", "pay", "CPU s", 0.5)
@@ -51,6 +53,7 @@ def _compare(folder: Path, options: argparse.Namespace) -> Result:
     releases = prepare_releases(folder)
     for release in releases:
         create_sandbox(release)
+    _lift_customer_limit(releases[1])
     workload = partial(measure_footprint, row_count=options.rows)
     return compare_releases(releases, workload, options.rounds)
 
@@ -60,6 +63,12 @@ def create_sandbox(release: Release) -> None:
     release.folder.mkdir()
     with run_server(release, "sandbox", f"--base-port={find_free_ports(PORT_COUNT)}") as process:
         wait_until_ready(process)
+
+
+def _lift_customer_limit(release: Release) -> None:
+    """Let Alice pay as fast as in the previous release, or the servers' idle work would count."""
+    config = Sandbox.load(release.folder / "sandbox").own.folder / SETTINGS_FILES[NODE]
+    config.write_text(apply_edits(config.read_text(), {"customer_requests_per_s": 20_000}))
 
 
 def measure_footprint(release: Release, row_count: int) -> Samples:

@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -51,11 +52,19 @@ def test_cpu_time_includes_a_command():
     assert stopwatch.cpu_ms >= 200
 
 
-@pytest.mark.long
 @pytest.mark.timeout(1_200)
-def test_every_case_succeeds_in_a_sandbox(tmp_path):
+@pytest.mark.parametrize(
+    ("names", "is_large"),
+    [(["route", "page"], False), pytest.param(list(INTERFACES), True, marks=pytest.mark.long)],
+    ids=["small", "large"],
+)
+def test_every_case_succeeds_in_a_sandbox(tmp_path, monkeypatch, names, is_large):
+    for name in () if is_large else names:
+        cases = INTERFACES[name].cases.items()
+        small = {replace(feature, large=feature.small + 1): measure for feature, measure in cases}
+        monkeypatch.setitem(INTERFACES, name, replace(INTERFACES[name], cases=small))
     report = tmp_path / "report.json"
-    assert main(["--json", str(report)]) == 0
+    assert main(["--json", str(report), "--only", *names]) == 0
     result = json.loads(report.read_text())
-    measured = [each for name, each in INTERFACES.items() if name not in result["skipped"]]
+    measured = [INTERFACES[name] for name in names if name not in result["skipped"]]
     assert len(result["rows"]) == sum(len(each.cases) for each in measured)
