@@ -9,6 +9,7 @@ import pkgutil
 import sys
 
 BENCHES = {
+    "all": ("published:main", "every run on the manual's Benchmarks page, in turn"),
     "settling": ("settlement:main", "throughput, finality, a leader crash and overload"),
     "finality": ("finality:main", "the time to finality with distant validators"),
     "growth": ("growth:main", "throughput, memory, disk and restart time by number of accounts"),

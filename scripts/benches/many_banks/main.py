@@ -11,25 +11,21 @@ hub uses HTTPS. Every payment has two new parties. The parts compare:
   limited-overload    the same with a gateway on half of a core
   scaling             1, 2 and 4 gateways with --share of a core each; requires --postgres
   fraud               a fraud service of 1, 2 and 4 processes with --share of a core each
-  release             `bench end-to-end` over HTTP, here and in the checkout --baseline
 
 The parts that limit a process create cgroups, which requires root. The run fails if a payment is
 lost, reported twice or paid twice, or if an ordinary one is declined.
 """
 
 import argparse
-import json
-import subprocess
 from pathlib import Path
 
 import uvloop
 from rich.table import Table
 
-from benches.many_banks.comparisons import Comparisons, build_row
+from benches.many_banks.comparisons import Comparisons
 from benches.many_banks.cpu_limits import find_cgroup_root
 from benches.many_banks.real_bank import RealBank, run_real_bank
 from benches.many_banks.traffic import start_traffic
-from benches.measurement import SCRIPTS
 from benches.runner import BenchParser, Result, run_and_report
 from localnet.errors import ScriptError
 from tallystick.server.process.supervisor import tune_garbage_collector
@@ -72,31 +68,8 @@ def measure_bank(folder: Path, options: argparse.Namespace) -> list[Result]:
         return comparisons.rows
 
 
-def measure_checkout(checkout: Path, report: Path, options: argparse.Namespace) -> Result:
-    """Run two real banks with a checkout's own code."""
-    command = [str(checkout / ".venv/bin/python"), str(checkout / "scripts/bench.py"), "end-to-end"]
-    command += ["--channels=http", "--seconds=1", "--creditors=300", f"--json={report}"]
-    command += [f"--{name}={getattr(options, name)}" for name in ("payments", "names", "members")]
-    if subprocess.run(command, check=False).returncode:
-        raise ScriptError(f"`bench end-to-end` failed in {checkout}")
-    return dict(json.loads(report.read_text())["channels"]["http"])
-
-
-def compare_releases(report: Path, options: argparse.Namespace) -> Result:
-    base: list[Result] = []
-    runs: list[Result] = []
-    turns = [(options.baseline, base), (SCRIPTS.parent, runs)]
-    for _ in range(options.rounds):
-        for checkout, results in turns:
-            results.append(measure_checkout(checkout, report, options))
-        turns.reverse()
-    return build_row("two real banks and the baseline, payments/s", "per_s", base, runs, "≥ 0.9")
-
-
 def run_benchmark(folder: Path, options: argparse.Namespace) -> Result:
-    rows = measure_bank(folder / "network", options) if PARTS.keys() & options.parts else []
-    if "release" in options.parts:
-        rows.append(compare_releases(folder / "report.json", options))
+    rows = measure_bank(folder / "network", options)
     return {"banks": options.banks, "postgres": options.postgres, "rows": rows}
 
 
@@ -111,7 +84,7 @@ def build_table(result: Result) -> Table:
 
 def main(words: list[str]) -> int:
     parser = BenchParser("many-banks", __doc__)
-    parser.add_argument("--parts", nargs="+", choices=(*PARTS, "release"), default=DEFAULT_PARTS)
+    parser.add_argument("--parts", nargs="+", choices=PARTS, default=DEFAULT_PARTS)
     parser.add_number("--banks", 30, "counterparties", 2, 60)
     parser.add_number("--payments", 1_920, "payments per run at full load on a whole core", 1)
     parser.add_number("--in-flight", 480, "those of them that are incomplete at one time", 1, 512)
@@ -125,7 +98,6 @@ def main(words: list[str]) -> int:
     parser.add_flag("--postgres", "use PostgreSQL")
     parser.add_flag("--instant", "set instant = true in every part")
     parser.add_flag("--keep", "keep the network's directory")
-    parser.add_argument("--baseline", type=Path, metavar="DIR", help="a checkout with its .venv")
     parser.add_argument(
         "--cgroup-root",
         type=Path,
@@ -136,6 +108,4 @@ def main(words: list[str]) -> int:
     options = parser.parse_args(words)
     if "scaling" in options.parts and not options.postgres:
         parser.error("several gateways need PostgreSQL; add --postgres")
-    if "release" in options.parts and not options.baseline:
-        parser.error("the part `release` needs an earlier release; add --baseline DIR")
     return run_and_report(run_benchmark, build_table, options)

@@ -1,11 +1,12 @@
 """Every benchmark loads, and refuses a number that is out of range."""
 
-import re
+from argparse import ArgumentParser
 
 import pytest
 
 import bench
-from recorded_costs import ROOT
+from benches import published
+from benches.runner import BenchParser
 
 
 @pytest.mark.parametrize("name", bench.BENCHES)
@@ -15,11 +16,21 @@ def test_benchmark_loads_and_prints_its_options(name, capsys):
     assert capsys.readouterr().out.startswith(f"usage: bench {name} ")
 
 
-def test_every_command_on_the_benchmarks_page_exists():
-    page = (ROOT / "docs/reference/benchmarks.md").read_text()
-    names = set(re.findall(r"(?m)\| `([a-z][a-z-]*)[^|]*` \|$", page.partition("## Method")[0]))
-    assert names
-    assert names <= set(bench.BENCHES)
+@pytest.mark.parametrize("arguments", published.list_runs())
+def test_run_on_the_benchmarks_page_has_valid_arguments(arguments, monkeypatch):
+    def parse_and_exit(parser, words):
+        ArgumentParser.parse_args(parser, words)
+        raise SystemExit(0)
+
+    monkeypatch.setattr(BenchParser, "parse_args", parse_and_exit)
+    with pytest.raises(SystemExit, match="0"):
+        bench.main(arguments.split())
+
+
+def test_all_continues_after_a_failed_run_and_then_fails(monkeypatch, capsys):
+    monkeypatch.setattr(published, "list_runs", lambda: ["disk --rate 0", "--list", "skipped"])
+    assert bench.main(["all", "--skip", "skipped"]) == 1
+    assert capsys.readouterr().out.endswith("1 of 2 runs failed:\n  disk --rate 0\n")
 
 
 @pytest.mark.parametrize(
