@@ -2,7 +2,7 @@
 
 The failover restarts the services, so it comes first. The second sixth then warms them up, and the
 same processes run the jobs and the rest of the time. The warm-up includes a list import, because
-the fraud service's memory rises once, when it first holds two versions of a list.
+the fraud service's memory rises most when it first holds two versions of a list.
 """
 
 import asyncio

@@ -20,10 +20,19 @@ from tallystick.services.books.people.person_scope import find_people
 from tallystick.services.books.people.person_separation import separate_corrected_people
 from tallystick.services.books.people.retention_rules import find_active_ids
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
+from tallystick.services.compliance.alerts import (
+    AlertDetails,
+    AlertSide,
+    AlertSource,
+    NewAlert,
+    raise_alerts,
+)
+from tallystick.services.compliance.cases.closing import close_cleared_cases
 from tallystick.services.compliance.cases.customer_queries import (
     load_customer_file,
     search_customers,
 )
+from tallystick.services.compliance.cases.filing import MODEL_TITLE, file_alerts
 from tallystick.services.database.queries.customer_names import find_customer_names
 from tallystick.services.database.queries.payee_names import find_payee_accounts
 from tallystick.services.database.store.notes import add_note
@@ -127,6 +136,32 @@ async def test_operations_read_no_rows_of_other_customers(bank, measure):
     assert {name: slope for name, slope in slopes.items() if slope >= 3} == {}, (
         "a row takes 3 steps"
     )
+
+
+@pytest.mark.parametrize("url", ["sqlite"], indirect=True)
+async def test_filing_an_alert_reads_no_other_open_alerts(bank, measure):
+    async def raise_and_file(numbers):
+        alerts = [
+            NewAlert(
+                source=AlertSource.MODEL,
+                bank=bank.officer.viewer.participant,
+                key=str(number),
+                title=MODEL_TITLE,
+                raised_ms=1,
+                account=number.to_bytes(20),
+                side=AlertSide.OUTGOING,
+                details=AlertDetails(()),
+            )
+            for number in numbers
+        ]
+        await bank.database.write(raise_alerts, alerts, bank.vault)
+        assert await file_alerts(bank.books, 2) == len(numbers)
+        await close_cleared_cases(bank.books, 2)
+
+    await raise_and_file(range(1, 10))
+    few = await measure(raise_and_file([10]))
+    await raise_and_file(range(100, 100 + ADDED_CUSTOMERS))
+    assert await measure(raise_and_file([11])) - few < ADDED_CUSTOMERS
 
 
 @pytest.mark.parametrize("url", ["sqlite"], indirect=True)
