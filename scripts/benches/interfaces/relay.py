@@ -5,7 +5,7 @@ from secrets import token_hex
 from typing import Final
 
 from benches.interfaces import cases
-from benches.interfaces.site import AMOUNT, PAID_ASSET, Site
+from benches.interfaces.site import PAID_ASSET, Site
 from benches.sandbox_runs import write_payment_file
 from localnet.network import run_tallystick
 from localnet.waiting import wait_until
@@ -18,11 +18,11 @@ RELAY: Final = cases.Interface("relay", lambda site: None if site.kafka_port els
 
 @RELAY.add(cases.EVENTS)
 def publish(site: Site, size: int) -> int:
-    first_height = site.alice.pay(site.payee, AMOUNT, PAID_ASSET).height + 1
+    first_height = site.pay().height + 1
     file = write_payment_file(site.folder, site.payee, size, PAID_ASSET)
     site.run("pay", f"--file={file}", f"--batch={file.stem}", "--as=alice")
     wait_until(
-        lambda: site.alice.history(limit=size)[-1].height >= first_height,
+        lambda: int(site.alice.history(limit=size)[-1].place.partition("-")[0]) >= first_height,
         "the books service lacks payments",
     )
     broker, topic = Broker(ServerDirectory(site.folder), site.kafka_port), f"bench-{token_hex(4)}"

@@ -18,7 +18,7 @@ from benches.sandbox_runs import write_payment_file
 from localnet.errors import ScriptError
 from localnet.network import run_tallystick
 from localnet.waiting import wait_until
-from tallystick import BlockingWallet, LocalSigner, receipt_to_bytes
+from tallystick import BlockingWallet, LocalSigner, Settled, receipt_to_bytes
 from tallystick.deploy.sandbox.layout import Sandbox, SandboxBank
 
 AMOUNT: Final = "0.01"
@@ -63,8 +63,14 @@ class Site:
     @cached_property
     def receipt_file(self) -> Path:
         file = self.folder / "receipt.json"
-        file.write_bytes(receipt_to_bytes(self.alice.pay(self.payee, AMOUNT, PAID_ASSET).receipt))
+        file.write_bytes(receipt_to_bytes(self.pay().receipt))
         return file
+
+    def pay(self) -> Settled:
+        outcome = self.alice.pay(self.payee, AMOUNT, PAID_ASSET)
+        if not isinstance(outcome, Settled):
+            raise ScriptError(f"a payment did not settle: {outcome}")
+        return outcome
 
     def create_requests(self, size: int) -> list[str]:
         """Return new payment requests of bank-b."""

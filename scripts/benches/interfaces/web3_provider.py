@@ -44,6 +44,7 @@ def _connect(site: Site, asset: str) -> Iterator[Any]:
 
     signer, token = load_signer(site.bank, "alice"), site.bank.locate_token("alice").read_text()
     with closing(Provider(site.folder, signer, token=token)) as provider:
-        contract = Web3(provider).eth.contract(provider.assets[asset], abi=ERC20)
+        address = Web3.to_checksum_address(provider.assets[asset])
+        contract = Web3(provider).eth.contract(address, abi=ERC20)
         contract.functions.decimals().call()
         yield contract
