@@ -77,7 +77,7 @@ def _format_question(folder: Path, request: RestoreRequest) -> str:
 
 def _show_result(result: BankRestore, as_json: bool) -> None:
     restored_to = format_timestamp(result.books.last_block_ms)
-    lines, documents = [f"The bank is restored to {restored_to}. These tasks remain:"], []
+    lines, documents = [f"The bank is restored to {restored_to}. Do these tasks in its folder:"], []
     for number, task in enumerate(result.tasks, 1):
         is_required = task.severity is Verdict.ERROR
         label = f"{task.subject} (required)" if is_required else task.subject

@@ -302,7 +302,7 @@ def restore(
     Before you restore, stop every service that uses the books database. If the command is
     interrupted, run it again. A bank with a bank.toml uses `bank restore` instead.
     """
-    from tallystick.deploy.bank.books_restore import REPEAT_ERASURES, restore_books
+    from tallystick.deploy.bank.books_restore import describe_erasure_task, restore_books
     from tallystick.deploy.bank.record_kinds import KINDS
     from tallystick.services.books.backup import restoration
 
@@ -312,7 +312,7 @@ def restore(
     )
     created_at = _confirm_restore(source, yes=yes, is_quiet=as_json and yes)
     result = restore_books(settings, config, KINDS, source)
-    warnings = [f"Warning: {REPEAT_ERASURES}"]
+    warnings = [f"Warning: {describe_erasure_task(result, config)}"]
     if result.screening.is_screening:
         warnings.append(_SCREENING_RESTORED)
     if result.repaired.remaining:

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import Final
+from shlex import quote
 
 from tallystick.deploy.bank.restore_record import mark_restored_folder
 from tallystick.services.books.backup.restoration import RestoreResult, RestoreSource, restore
@@ -16,11 +16,14 @@ from tallystick.services.runtime.books_config import (
 )
 from tallystick.wallet.transport.network_file import NetworkFile
 
-REPEAT_ERASURES: Final = (
-    "If the key database was lost or restored, repeat each erasure made after its recovery point"
-    " with `tallystick personal-data repair --certificate FILE`, and later changes of legal holds."
-)
-"""Every restore says this, because a key database does not show what it has lost."""
+
+def describe_erasure_task(result: RestoreResult, config: Path) -> str:
+    """Return what staff must do after every restore. Keys that exist may still be outdated."""
+    cause = "If the key database was restored, people who were erased since may be back."
+    if result.were_keys_lost:
+        cause = "The keys came from the backup, so people who were erased since may be back."
+    command = f"tallystick personal-data repair --config {quote(str(config))} --certificate FILE"
+    return f"{cause} Repeat each such erasure with `{command}`, and later changes of legal holds."
 
 
 def restore_books(

@@ -113,7 +113,7 @@ def restore_bank(path: Path, request: RestoreRequest, report: Callable[[str], No
         if path_exists(folder.fraud_config):
             tasks += _find_lost_freezes(folder)
         tasks += _set_up(folder, report)
-    tasks += list_tasks_before_start(folder, is_store_replaced=request.replaces_store)
+    tasks += list_tasks_before_start(folder, books, is_store_replaced=request.replaces_store)
     since_ms = request.compute_complete_until_ms(books.last_block_ms)
     tasks += list_tasks_after_start(folder, books, since_ms)
     if not trusts_backup_tokens(folder.path):  # or the services need the set-up to start

@@ -7,7 +7,7 @@ from typing import Final
 
 from tallystick.common.errors import OperationalError, format_error
 from tallystick.common.path_checks import path_exists
-from tallystick.deploy.bank.books_restore import REPEAT_ERASURES
+from tallystick.deploy.bank.books_restore import describe_erasure_task
 from tallystick.deploy.bank.layout import BankFolder
 from tallystick.deploy.bank.restore_record import RESTORE_RECORD
 from tallystick.deploy.bank.services import NODE, SETTINGS_FILES
@@ -29,13 +29,15 @@ _OFFICERS_SUBJECTS: Final = ("freezes", "conflicts", "hits", "payments", "approv
 """The findings of `check_bank` that wait for officers and approvers."""
 
 
-def list_tasks_before_start(folder: BankFolder, *, is_store_replaced: bool) -> Iterator[Finding]:
+def list_tasks_before_start(
+    folder: BankFolder, result: RestoreResult, *, is_store_replaced: bool
+) -> Iterator[Finding]:
     """Yield the tasks up to the start of the services, in the order in which they are due."""
     path = quote(str(folder.path))
     if path_exists(folder.path / RESTORE_RECORD):
         message = "Repeat the edits of bank.toml since the backup. Keep the gateway's last account."
         yield warning_finding("settings", message, f"After an edit: tallystick bank setup {path}")
-    yield warning_finding("erasures", REPEAT_ERASURES)
+    yield warning_finding("erasures", describe_erasure_task(result, folder.books_config))
     if is_store_replaced and are_postgres(load_books(folder.books_config).database):
         yield warning_finding("grants", "Grant every role but `analyst` its privileges again.")
     if path_exists(folder.reserve_config):
@@ -61,7 +63,7 @@ def list_tasks_after_start(
             f"Have your hub resend its payments since {since}, every message without a final "
             "status, and its recent camt.029. With customer limits, include the last 24 hours."
         )
-        yield warning_finding("hub", message)
+        yield warning_finding("hub", message, "Begin within five minutes of the gateway's start.")
         yield from _list_screening_tasks(folder)
     message = "Make a new backup."
     if result.previous_store is not None:

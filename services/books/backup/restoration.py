@@ -76,6 +76,8 @@ class RestoreResult:
     repaired: RepairResult
     previous_store: Path | None
     """Where the replaced SQLite file was kept."""
+    were_keys_lost: bool
+    """Whether this attempt found no key database of the backup's store."""
     screening: PreservedScreening
     last_block_ms: int
     """The time of the restored store's last block. The bank's own records end about then."""
@@ -92,7 +94,7 @@ async def restore(
         OperationalError, OSError: The backup does not fit, a service is running, or a step failed.
     """
     store = open_backup_store(url)
-    current_screening, previous_store = ScreeningState(), None
+    current_screening, previous_store, were_keys_lost = ScreeningState(), None, False
     if (folder := source.folder) is None:
         await asyncio.to_thread(_adopt_databases, store, vault, genesis, source.erased)
     else:
@@ -101,7 +103,7 @@ async def restore(
             raise OperationalError(f"{folder} is a backup from a different network")
         if not source.keys_only:
             current_screening = await asyncio.to_thread(_read_current_screening, store, manifest)
-        previous_store = await asyncio.to_thread(
+        previous_store, were_keys_lost = await asyncio.to_thread(
             _restore_files, store, vault, folder, manifest, source
         )
     books = Books(open_database(url), genesis, vault=vault)
@@ -115,7 +117,7 @@ async def restore(
         last_block_ms = genesis.created_ms
         with suppress(Refused):  # the books have no block yet, or must rebuild their tables
             last_block_ms = await books.run_query(lambda snapshot: snapshot.as_of.time_ms)
-        return RestoreResult(repaired, previous_store, screening, last_block_ms)
+        return RestoreResult(repaired, previous_store, were_keys_lost, screening, last_block_ms)
     finally:
         await books.database.close()
 
@@ -151,8 +153,10 @@ def _read_current_screening(store: BackupStore, manifest: Manifest) -> Screening
 
 def _restore_files(
     store: BackupStore, vault: Vault, folder: Path, manifest: Manifest, source: RestoreSource
-) -> Path | None:
-    """Restore the keys and then the store. Return where the previous store was moved, if any."""
+) -> tuple[Path | None, bool]:
+    """Restore the keys and then the store. Return where the previous store was moved, if anywhere,
+    and whether the key database was lost.
+    """
     secret = manifest.store_secret
     store_file = folder / STORE_FILES[manifest.engine]
     if not source.keys_only:
@@ -191,7 +195,8 @@ def _restore_files(
             key_reconciliation.log_erasures(vault, list(source.erased))
             if is_same_store:
                 store.try_read(partial(_copy_erasure_log, vault))
-        return None if source.keys_only else store.replace(store_file)
+        previous_store = None if source.keys_only else store.replace(store_file)
+        return previous_store, secret is not None and not is_paired
 
 
 def find_keys_file(folder: Path, manifest: Manifest, replacement: Path | None) -> Path | None:

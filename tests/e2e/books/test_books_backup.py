@@ -53,8 +53,9 @@ def test_erasure_survives_restore_of_earlier_backup(tmp_path, monkeypatch):
 
     for path in Path("books").glob("*.sqlite*"):
         path.unlink()
-    for _ in range(2):  # the second run, as after an interruption, finds both databases
-        assert "repeat each erasure" in run_documented_command(restore)
+    # The second run, as after an interruption, finds both databases.
+    for cause in "The keys came from the backup", "If the key database was restored":
+        assert cause in run_documented_command(restore)
     run_documented_command(f"tallystick personal-data show {IBAN} {CONFIG}")
     run_documented_command(f"{repair} --certificate erased.json")
     run_documented_command(f"tallystick personal-data show {IBAN} {CONFIG}", 1)

@@ -160,7 +160,9 @@ async def test_erasures_are_reapplied_after_any_loss(site, server, lost):
     if lost == "key backup":
         site.backup.keys_file.unlink()
     erased_ids = ids if lost == "both" else ()
-    await site.restore(site.backup, erased=erased_ids, keys_only=lost == "keys, store kept")
+    keys_only = lost == "keys, store kept"
+    result = await site.restore(site.backup, erased=erased_ids, keys_only=keys_only)
+    assert result.were_keys_lost == (lost in ("keys", "keys, store kept", "both"))
     assert await site.state() == ONLY_MAX
     with site.open_key_vault() as vault:
         assert vault.filter_not_erased(ids) == set()
