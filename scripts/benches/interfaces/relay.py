@@ -11,6 +11,7 @@ from localnet.network import run_tallystick
 from localnet.waiting import wait_until
 from servers.kafka import Broker
 from servers.server_folder import ServerDirectory
+from tallystick.common.errors import require_present
 
 _NO_BROKER: Final = "start a broker with `./scripts/services kafka`, and pass --kafka-port"
 RELAY: Final = cases.Interface("relay", lambda site: None if site.kafka_port else _NO_BROKER)
@@ -18,7 +19,7 @@ RELAY: Final = cases.Interface("relay", lambda site: None if site.kafka_port els
 
 @RELAY.add(cases.EVENTS)
 def publish(site: Site, size: int) -> int:
-    first_height = site.pay().height + 1
+    first_height = require_present(site.pay().height, "a settled payment has no height") + 1
     file = write_payment_file(site.folder, site.payee, size, PAID_ASSET)
     site.run("pay", f"--file={file}", f"--batch={file.stem}", "--as=alice")
     wait_until(
