@@ -23,7 +23,7 @@ HexText = Annotated[str, Meta(pattern="^([0-9a-f]{2})*$")]
 State = Literal["refused", "pending", "received", "accepted", "waiting", "final"]
 
 BRACKETS_MAX: Final = 8_192
-"""Maximum number of brackets and braces that are open at once in a JSON response.
+"""Maximum number of brackets and braces that may be nested in a JSON response.
 
 msgspec recurses up to Python's recursion limit, which an application's libraries may have raised
 far enough to overflow the C stack.
