@@ -21,8 +21,8 @@ RUN cd /opt/tallystick \
     || pip install --no-compile $options -r image.lock; } \
     && uv pip uninstall --no-cache --python bin/python uv \
     && python -W ignore -m compileall -qq -j 0 lib -x \
-    '/(SelfTest|mssql|mysql|narwhals|numpy|oracle|pygments|river|scipy|setuptools|testing|tests)/' \
-    && python -c "import lightgbm, rich.syntax, river.anomaly"
+    '/(SelfTest|mssql|mysql|narwhals|numpy|oracle|pygments|scipy|setuptools|testing|tests)/' \
+    && python -c "import lightgbm, rich.syntax"
 
 FROM system AS build
 RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev python3-dev

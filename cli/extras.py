@@ -48,6 +48,6 @@ EVENTS: Final = Extra(
 )
 FRAUD: Final = Extra(
     ("books", "fraud"),
-    ("sqlalchemy", "lightgbm", "river", "rapidfuzz"),
+    ("sqlalchemy", "lightgbm", "rapidfuzz"),
     "the fraud model libraries. Install them with:",
 )

@@ -13,6 +13,7 @@ _HAS_DEFAULT_SIGINT = (
 if _HAS_DEFAULT_SIGINT:
     # during the imports, Ctrl-C exits without a traceback
     signal.signal(signal.SIGINT, signal.SIG_DFL)
+gc.disable()  # the imports leave almost no garbage
 
 from typing import Annotated
 
@@ -26,6 +27,7 @@ from tallystick.cli.wallet_support.interrupts import (
     mark_single_command_process,
 )
 
+gc.enable()
 if _HAS_DEFAULT_SIGINT:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
@@ -62,7 +64,7 @@ def _send_logs_to_standard_error() -> None:
 
 def main() -> None:
     """Run the `tallystick` console script."""
-    gc.set_threshold(50_000)  # with the default, collections take a tenth of the import time
+    gc.set_threshold(200_000)  # a short command ends before its first collection
     atexit.register(gc.freeze)  # collecting the modules at exit takes longer than most commands
     mark_single_command_process()
     app()

@@ -54,7 +54,7 @@ def share_sqlite_statements(patch: pytest.MonkeyPatch) -> None:
 
 
 def share_migration_scripts(patch: pytest.MonkeyPatch) -> None:
-    """Load each revision once. Alembic loads all of them whenever it checks a database."""
+    """Load each revision once. Alembic loads all of them whenever it migrates a database."""
     load = pyfiles.load_module_py
     load_once = cache(load)
 

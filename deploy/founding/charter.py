@@ -116,6 +116,7 @@ class Charter(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
 
 _CODEC: Final = Codec(Charter, bytes_max=CHARTER_BYTES_MAX)
+_ASSET_CODEC: Final = Codec(AssetEntry, bytes_max=CHARTER_BYTES_MAX)
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,8 +226,7 @@ def _parse_asset(text: str, parties: Sequence[Party], is_joint: bool) -> AssetEn
         cap_minor = parse_amount(cap, exponent) if cap else SUPPLY_CAP_MINOR
         asset = AssetEntry(code, exponent, issuer, cap_minor)
         # Decoding validates the fields.
-        codec = Codec(AssetEntry, CHARTER_BYTES_MAX)
-        return codec.decode(codec.encode(asset))
+        return _ASSET_CODEC.decode(_ASSET_CODEC.encode(asset))
     except Refused as error:
         raise OperationalError(
             f"--asset {text}: the code, such as USD, or the supply cap is invalid: {error.detail}"

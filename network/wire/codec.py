@@ -5,15 +5,15 @@ the type, or differs from the re-encoded value (for example, non-minimal integer
 
 JSON, maps with arbitrary keys and open-ended types are not used. msgspec follows nesting up to
 Python's recursion limit, and some libraries raise that limit (py_ecc to 100,000) so far that a
-deeply nested message overflows the C stack. Each type must therefore limit its own depth.
+deeply nested message overflows the C stack. Each type must therefore limit its own depth, which
+`tests/tidy/test_codec_depth.py` checks.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from types import UnionType
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
 import msgspec
-from msgspec import inspect
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -32,8 +32,6 @@ class Codec(Generic[T]):
     __slots__ = ("_decode", "bytes_max", "encode")
 
     def __init__(self, type_: type[T] | UnionType, bytes_max: int) -> None:
-        if not _has_finite_depth(inspect.type_info(type_), ()):
-            raise TypeError(f"type {type_} allows unlimited nesting")
         self.bytes_max = bytes_max
         self._decode: Callable[[bytes], T] = msgspec.msgpack.Decoder(type_).decode
         self.encode = _encoder.encode
@@ -59,27 +57,3 @@ class Codec(Generic[T]):
             return self._decode(data)
         except _DECODE_ERRORS as error:
             raise Refused(RejectReason.MALFORMED, str(error)) from None
-
-
-def _has_finite_depth(info: Any, ancestors: tuple[Any, ...]) -> bool:
-    """Return whether the type has a finite depth, that is, contains neither `Any` nor itself."""
-    if isinstance(info, inspect.AnyType | inspect.RawType | inspect.CustomType):
-        return False
-    if any(info is ancestor for ancestor in ancestors):
-        return False
-    return all(_has_finite_depth(part, (*ancestors, info)) for part in _iter_child_types(info))
-
-
-def _iter_child_types(info: Any) -> Iterator[Any]:
-    if isinstance(info, inspect.StructType):
-        yield from (field.type for field in info.fields)
-    elif isinstance(info, inspect.UnionType):
-        yield from info.types
-    elif isinstance(info, inspect.TupleType):
-        yield from info.item_types
-    elif isinstance(info, inspect.DictType):
-        yield from (info.key_type, info.value_type)
-    elif isinstance(info, inspect.CollectionType):
-        yield info.item_type
-    elif isinstance(info, inspect.Metadata):
-        yield info.type

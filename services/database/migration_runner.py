@@ -7,9 +7,6 @@ CONTRIBUTING.md has the rules for migrations.
 from pathlib import Path
 from typing import Final
 
-from alembic import command
-from alembic.config import Config
-from alembic.script import ScriptDirectory
 from sqlalchemy import Connection, column, inspect, select, table, text
 
 from tallystick.common.errors import OperationalError
@@ -23,6 +20,8 @@ from tallystick.services.sql.session_monitor import is_earlier_release_connected
 VERSION_TABLE: Final = "kept_version"
 """The table in which Alembic records the applied revisions."""
 MIGRATIONS: Final = Path(__file__).with_name("migrations")
+HEAD: Final = "signed_payments"
+"""The newest revision. With it, a service starts without loading Alembic or any migration."""
 _MAY_MIGRATE: Final = text("""
     SELECT pg_has_role(relowner, 'USAGE') AND has_schema_privilege(relnamespace, 'CREATE')
     FROM pg_class WHERE oid = to_regclass(:name)
@@ -38,6 +37,9 @@ def migrate(connection: Connection, vault: Vault | None = None) -> None:
     """
     if not has_pending_migrations(connection):
         return
+    from alembic import command
+    from alembic.config import Config
+
     require_stopped_services(connection)
     config = Config()
     config.set_main_option("script_location", str(MIGRATIONS))
@@ -54,13 +56,17 @@ def has_pending_migrations(connection: Connection) -> bool:
     if not inspect(connection).has_table(VERSION_TABLE):
         return True
     applied = set(connection.scalars(select(table(VERSION_TABLE, column("version_num")))))
+    if applied == {HEAD}:
+        return False
+    from alembic.script import ScriptDirectory
+
     scripts = ScriptDirectory(str(MIGRATIONS))
     if not applied <= {script.revision for script in scripts.walk_revisions()}:
         raise OperationalError(
             "the books database was migrated by a newer release; run that release, or restore an "
             "earlier backup"
         )
-    return not applied.issuperset(scripts.get_heads())
+    return True
 
 
 def require_stopped_services(connection: Connection) -> None:

@@ -18,11 +18,10 @@ from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
-from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
 
 import structlog
 from sqlalchemy import Connection, Engine, text
-from sqlalchemy.ext.asyncio import AsyncEngine
 from sqlalchemy.util.concurrency import await_only, greenlet_spawn
 
 from tallystick.common.background_tasks import run_detached
@@ -44,6 +43,9 @@ from tallystick.services.sql.network_filesystems import MOUNTS, detect_network_f
 from tallystick.services.sql.postgres_hosts import PREFER_STANDBY
 from tallystick.services.sql.session_monitor import get_session_monitor
 from tallystick.services.sql.sqlite_write_lock import lock_log
+
+if TYPE_CHECKING:
+    from sqlalchemy.ext.asyncio import AsyncEngine
 
 _log = structlog.get_logger("tallystick.books")
 
@@ -466,7 +468,7 @@ class PostgresDatabase:
         for engine in (self._write_engine, self._lease_engine, *self._read_engines):
             await engine.dispose()
 
-    async def _run_transaction(self, engine: AsyncEngine, work: Callable[[Connection], T]) -> T:
+    async def _run_transaction(self, engine: "AsyncEngine", work: Callable[[Connection], T]) -> T:
         """Run a transaction in its own task, so that cancelling the caller always succeeds.
 
         Otherwise the cleanup would wait for the server. If the connection were lost meanwhile, that
@@ -500,7 +502,7 @@ class PostgresDatabase:
 
         return await run_detached(greenlet_spawn(run), may_cancel=lambda: driver is None)
 
-    def _check_new_connection(self, engine: AsyncEngine, connection: Connection) -> None:
+    def _check_new_connection(self, engine: "AsyncEngine", connection: Connection) -> None:
         if self.check_continuity is None or "is_checked" in connection.info:
             return
         if engine is self._write_engine:
@@ -513,7 +515,7 @@ class PostgresDatabase:
 
 def _create_postgres_engine(
     url: str, session_attrs: str, settings: dict[str, str], isolation: Any, read_only: bool = False
-) -> AsyncEngine:
+) -> "AsyncEngine":
     """Create a connection pool with the books service's settings.
 
     `session_attrs` selects the kind of server if the URL lists several hosts.

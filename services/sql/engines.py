@@ -9,11 +9,10 @@ import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from secrets import token_hex
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from sqlalchemy import Engine, LargeBinary, create_engine, event
 from sqlalchemy.engine import URL
-from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
 from sqlalchemy.util.concurrency import await_only
 
 from tallystick.common.errors import OperationalError
@@ -21,6 +20,9 @@ from tallystick.services.sql.errors import PGBOUNCER_MESSAGE
 from tallystick.services.sql.postgres_hosts import connect
 from tallystick.services.sql.postgres_options import CONNECT_S, parse_url_options
 from tallystick.services.sql.session_monitor import get_session_monitor
+
+if TYPE_CHECKING:
+    from sqlalchemy.ext.asyncio import AsyncEngine
 
 _NOTIFY_ROUND_TRIPS: Final = 5
 _NOTIFY_PAUSE_S: Final = 0.05
@@ -87,7 +89,7 @@ def create_postgres_engine(
     busy_s: float,
     disabled_settings: Sequence[str] = (),
     **options: Any,
-) -> AsyncEngine:
+) -> "AsyncEngine":
     """Create a PostgreSQL connection pool that reconnects after a server restart or failover.
 
     Args:
@@ -102,6 +104,8 @@ def create_postgres_engine(
     Raises:
         OperationalError: The URL has an unsupported option.
     """
+    from sqlalchemy.ext.asyncio import create_async_engine  # also loads the ORM, which is large
+
     parse_url_options(url)  # report invalid options at startup
     setup = "; ".join(f"SET {name} = off" for name in ("jit", *disabled_settings))
 

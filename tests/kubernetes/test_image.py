@@ -43,9 +43,7 @@ hold_back_hits = true
 request_approval = true
 may_wait = true
 """
-SERVER_IMPORTS = (
-    "import lightgbm, river.anomaly, opentelemetry.sdk.trace, tallystick.services.relay.service"
-)
+SERVER_IMPORTS = "import lightgbm, opentelemetry.sdk.trace, tallystick.services.relay.service"
 HSM_SCRIPT = """
 export SOFTHSM2_CONF=$PWD/softhsm2.conf
 echo "directories.tokendir = $PWD" > "$SOFTHSM2_CONF"

@@ -1,4 +1,4 @@
-"""The online model: half-space trees (Tan, Ting and Liu 2011), implemented with the river library.
+"""The online model: half-space trees, whose forest is in `mass_profiles`.
 
 The trees learn normal behaviour from the payment stream and need no labels, so scores are available
 from the first day. Their state depends only on their settings and on the payments seen, in ledger
@@ -7,28 +7,31 @@ gives the same scores. `services.fraud.scorer` keeps separate trees for each ban
 cannot influence what is normal at another.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from hashlib import sha256
 from math import log1p
 from operator import attrgetter
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 import msgspec
 from msgspec import Struct
-from river.anomaly import HalfSpaceTrees
 
 from tallystick.common.errors import OperationalError
 from tallystick.services.fraud.features import NAMES, PERCENT_MAX, Features
+from tallystick.services.fraud.models.mass_profiles import (
+    HEIGHT,
+    NODE_COUNT,
+    SEED,
+    TREES,
+    WINDOW,
+    MassProfiles,
+)
 from tallystick.services.fraud.models.score_scale import Scale, calibrate_scale
 
 INPUT_FEATURES: Final = ("amount_of_limit", "new_payees_day", "just_below_day", "same_amount_day")
 """The features that the trees use. They flag anything rare, so they get only features whose rare
 values suggest fraud.
 """
-TREES: Final = 12
-HEIGHT: Final = 8
-WINDOW: Final = 1_000
-"""Window size in payments. Each payment is compared with the previous window."""
 SCALE_FIRST: Final = 1_000
 SCALE_MAX: Final = 10_000
 """Raw scores between calibrations of the scale. The first calibration uses `SCALE_FIRST`."""
@@ -36,7 +39,6 @@ LEARNED_PER_S: Final = 10
 """Maximum number of payments learned per second once the trees produce scores. A flood then cannot
 erase what they have learned, and uses little CPU.
 """
-SEED: Final = 20_111
 FEATURE_VERSION: Final = 1
 _SETTINGS: Final = (
     FEATURE_VERSION,
@@ -70,9 +72,7 @@ class OnlineTrees:
     feature_version = FEATURE_VERSION
 
     def __init__(self) -> None:
-        self._trees: Any = HalfSpaceTrees(
-            n_trees=TREES, height=HEIGHT, window_size=WINDOW, seed=SEED
-        )
+        self._trees = MassProfiles()
         self._calibration_scores: list[int] = []
         self._scale: Scale | None = None
         self._current_second = self._learned_this_second = 0
@@ -118,8 +118,8 @@ class OnlineTrees:
             self._learned_this_second = 0
         self._learned_this_second += 1
         raw_score = self._compute_raw_score(values)
-        self._trees.learn_one(_normalize_inputs(values))
-        if self._trees.counter == 0:  # a new window has begun, so cached scores are stale
+        self._trees.add(_normalize_inputs(values))
+        if self._trees.point_count == 0:  # a new window has begun, so cached scores are stale
             self._raw_cache.clear()
         if raw_score is None:
             return
@@ -139,20 +139,20 @@ class OnlineTrees:
         set to 0. The trees offer no exact attribution.
         """
         point = _normalize_inputs(_get_inputs(features))
-        full_score = self._trees.score_one(point)
+        full_score = self._trees.score(point)
         baseline = log1p(1) / _LOG_RANGE
         return [
-            full_score - self._trees.score_one({**point, name: baseline}) if name in point else 0.0
+            full_score - self._trees.score({**point, name: baseline}) if name in point else 0.0
             for name in NAMES
         ]
 
     def dump(self) -> bytes:
         """Serialize what the model has learned, so that it can be loaded after a restart."""
-        masses = [(node.l_mass, node.r_mass) for node in self._iter_nodes()]
+        masses = list(zip(self._trees.latest, self._trees.reference, strict=True))
         state = _SavedState(
             DIGEST,
-            self._trees.counter,
-            self._trees._first_window,
+            self._trees.point_count,
+            self._trees.is_first_window,
             masses,
             self._calibration_scores,
             self._scale,
@@ -178,13 +178,11 @@ class OnlineTrees:
                 "the saved anomaly detection model (half-space trees) was built with different "
                 "settings than this release uses"
             )
-        if state.masses:
-            # Learning one sample builds the trees from the seed.
-            model._trees.learn_one(dict.fromkeys(INPUT_FEATURES, 0.0))
-            for node, masses in zip(model._iter_nodes(), state.masses, strict=True):
-                node.l_mass, node.r_mass = masses
-        model._trees.counter = state.counter
-        model._trees._first_window = state.is_first
+        masses = state.masses or [(0, 0)] * NODE_COUNT
+        if len(masses) != NODE_COUNT:
+            raise OperationalError("cannot decode the saved half-space trees (wrong node count)")
+        latest, reference = map(list, zip(*masses, strict=True))
+        model._trees = MassProfiles(latest, reference, state.counter, state.is_first)
         model._calibration_scores = state.seen
         model._scale = state.scale
         model._current_second = state.second
@@ -192,18 +190,14 @@ class OnlineTrees:
         return model
 
     def _compute_raw_score(self, values: tuple[int, ...]) -> int | None:
-        if self._trees._first_window:
+        if self._trees.is_first_window:
             return None
         raw = self._raw_cache.get(values)
         if raw is None:
-            raw = round(self._trees.score_one(_normalize_inputs(values)) * _RAW_SCALE)
+            raw = round(self._trees.score(_normalize_inputs(values)) * _RAW_SCALE)
             if len(self._raw_cache) < _RAW_CACHE_MAX:
                 self._raw_cache[values] = raw
         return raw
-
-    def _iter_nodes(self) -> Iterator[Any]:
-        for tree in self._trees.trees:
-            yield from tree.iter_dfs()
 
 
 class _SavedState(Struct, array_like=True):
@@ -211,6 +205,7 @@ class _SavedState(Struct, array_like=True):
     counter: int
     is_first: bool
     masses: list[tuple[int, int]]
+    """Each node's latest and reference mass. An empty list means that all are zero."""
     seen: list[int]
     scale: Scale | None
     second: int

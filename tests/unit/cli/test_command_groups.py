@@ -29,7 +29,7 @@ load(typer.main.get_command(app))
 """
 OPTIONAL_LIBRARIES = """
 aiokafka alembic asyncpg cloudevents duckdb eth_account isal jinja2 lightgbm lxml numpy PIL pkcs11
-plyvel pyarrow rapidfuzz ray redis river sqlalchemy web3
+plyvel pyarrow rapidfuzz ray redis sqlalchemy web3
 """
 GROUP_PACKAGES = {entry.target.partition(".")[0] for entry in COMMANDS.values()}
 HEAVY_LIBRARIES = {"aiohttp", "lightgbm", "numpy", "plyvel", "sqlalchemy", "web3"}
@@ -82,7 +82,7 @@ def test_typo_gets_suggestion(line: str, suggestion: str) -> None:
         ("sqlalchemy", "books run --config books.toml", "books"),
         ("sqlalchemy", "personal-data show Anna", "books"),
         ("aiokafka", "relay schema", "books,events"),
-        ("river", "fraud models", "books,fraud"),
+        ("lightgbm", "fraud models", "books,fraud"),
     ],
 )
 def test_missing_extra_gives_install_command(monkeypatch, capsys, module, line, extras) -> None:

@@ -18,7 +18,8 @@ for name in sys.argv.pop().split():
 from tallystick.__main__ import main
 main()
 """
-MODELS = "lightgbm river scipy"
+ON_DEMAND = "lightgbm scipy alembic sqlalchemy.orm"
+"""Needed only for a trained model, a migration, or PostgreSQL."""
 NODE = "node.composition node.core.replica node.api.dependencies"
 SETUP = "deploy.bank.setup_run"
 GATEWAY = "services.iso.worker services.iso.ledger_access"
@@ -32,16 +33,17 @@ GATEWAY = "services.iso.worker services.iso.ledger_access"
             "",
             "structlog rich pygments sqlalchemy wallet.core.payment_file wallet.core.holiday_file",
         ),
-        ("bank setup", "", f"{MODELS} {NODE} {GATEWAY} numpy limits eth_keyfile"),
-        ("bank run", "deploy.bank.foreground", f"{MODELS} {NODE} {GATEWAY} {SETUP} numpy alembic"),
+        ("bank setup", "", f"{ON_DEMAND} {NODE} {GATEWAY} numpy limits eth_keyfile"),
+        ("bank run", "deploy.bank.foreground", f"{ON_DEMAND} {NODE} {GATEWAY} {SETUP} numpy"),
         (
             "books follow",
             "services.books.app.processes services.books.sync.block_follower",
-            f"{MODELS} {NODE} {GATEWAY} numpy limits jinja2",
+            f"{ON_DEMAND} {NODE} {GATEWAY} numpy limits jinja2",
         ),
-        ("fraud run", "services.fraud.service", f"{NODE} {GATEWAY} lightgbm pandas jinja2"),
+        ("fraud run", "services.fraud.service", f"{ON_DEMAND} {NODE} {GATEWAY} jinja2"),
+        ("iso run", "services.iso.service", f"{ON_DEMAND} {NODE} numpy jinja2"),
     ],
-    ids=["pay", "bank setup", "bank run", "books follow", "fraud run"],
+    ids=["pay", "bank setup", "bank run", "books follow", "fraud run", "iso run"],
 )
 def test_command_does_not_import_what_it_does_not_need(line, imported_later, unwanted):
     command = [sys.executable, "-c", LIST_MODULES, *line.split(), "--help", imported_later]

@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from tallystick.network.wire import bounds
-from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import GENESIS, genesis_from_json
 from tallystick.network.wire.reason_codes import RejectReason
@@ -226,20 +225,6 @@ def test_deep_nesting_is_refused_at_any_recursion_limit() -> None:
             genesis_from_json(b"[" * bounds.GENESIS_FILE_BYTES_MAX)
     finally:
         sys.setrecursionlimit(original_limit)
-
-
-class RecursiveStruct(msgspec.Struct, array_like=True):
-    """A recursive struct."""
-
-    child: "RecursiveStruct | None" = None
-
-
-@pytest.mark.parametrize(
-    "open_type", [object, msgspec.Raw, tuple[object, ...], dict[str, object], RecursiveStruct]
-)
-def test_codec_rejects_types_of_unbounded_depth(open_type: type[object]) -> None:
-    with pytest.raises(TypeError):
-        Codec(open_type, bytes_max=100)
 
 
 def test_largest_transaction_is_well_below_size_limit() -> None:

@@ -105,19 +105,23 @@ def upgrade():
 """
 
 
-def add_next_revision(folder):
-    """Return a copy of the migrations that has one further revision."""
+def test_head_is_the_newest_revision():
+    assert ScriptDirectory(str(migration_runner.MIGRATIONS)).get_heads() == [migration_runner.HEAD]
+
+
+def add_next_revision(patch, folder):
+    """Replace the migrations with a copy that has one further revision."""
     scripts = copytree(migration_runner.MIGRATIONS, folder / "migrations")
-    head = ScriptDirectory(str(scripts)).get_current_head()
-    (scripts / "versions/next.py").write_text(NEXT_REVISION.format(head=head))
-    return scripts
+    (scripts / "versions/next.py").write_text(NEXT_REVISION.format(head=migration_runner.HEAD))
+    patch.setattr(migration_runner, "MIGRATIONS", scripts)
+    patch.setattr(migration_runner, "HEAD", "next")
 
 
 async def test_release_refuses_the_next_schema(database, vault, tmp_path, monkeypatch):
     books = Books(database, build_random_ledger(1, 0, 0, 2).genesis, vault=vault)
     await prepare_databases(books)
     with monkeypatch.context() as next_release:
-        next_release.setattr(migration_runner, "MIGRATIONS", add_next_revision(tmp_path))
+        add_next_revision(next_release, tmp_path)
         with pytest.raises(OperationalError, match="run `tallystick books migrate`"):
             await check_migration_allowed(database, False)
         await prepare_databases(books)
@@ -131,7 +135,7 @@ async def test_release_refuses_the_next_schema(database, vault, tmp_path, monkey
 async def test_blocked_migration_lets_other_transactions_pass(server, tmp_path, monkeypatch):
     database = open_database(url := server.create_database())
     await database.write(migrate)
-    monkeypatch.setattr(migration_runner, "MIGRATIONS", add_next_revision(tmp_path))
+    add_next_revision(monkeypatch, tmp_path)
     monkeypatch.setattr(online_migration, "RETRY_DELAY_S", 0.1)
     backup = await connect(url, "read-write", {})
     async with asyncio.timeout(TIMEOUT_S), backup.transaction():

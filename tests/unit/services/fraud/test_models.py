@@ -1,6 +1,8 @@
 """Models are reproducible, match their names, and outperform the rules on unseen data."""
 
+from hashlib import sha256
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -139,6 +141,17 @@ def test_online_trees_resume_identically_after_restore() -> None:
         restarted.learn(example.features, example.time_ms)
     assert all(expected == actual for expected, actual in scores)
     assert continuous.dump() == restarted.dump()
+
+
+def test_online_trees_learn_what_earlier_releases_saved() -> None:
+    """The digest covers every node's masses and 1,500 raw scores, and so the trees' regions."""
+    rng, trees = Random(1), OnlineTrees()
+    for second in range(3_500):
+        trees.learn_sample((1_000 * second, tuple(int(rng.random() ** 6 * 300) for _ in range(4))))
+    assert (
+        sha256(trees.dump()).hexdigest()
+        == "2d20eb4b4e9046a30e8fccd7f6b4c3f641b0f2c4faff80b44076f2d2e04942b0"
+    )
 
 
 def test_malformed_trees_dump_gives_clear_error() -> None:

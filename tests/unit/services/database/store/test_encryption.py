@@ -8,7 +8,6 @@ from sqlalchemy import text
 
 from tallystick.common.errors import OperationalError
 from tallystick.services.books.webhooks import subscriptions
-from tallystick.services.database import migration_runner
 from tallystick.services.database.migration_runner import migrate
 from tallystick.services.database.store import notes, payment_references
 from tallystick.services.database.visibility import Viewer
@@ -29,7 +28,7 @@ def create_legacy_books(connection):
 
     with pytest.MonkeyPatch.context() as patch:
         upgrade = command.upgrade
-        patch.setattr(migration_runner.command, "upgrade", lambda config, _: upgrade(config, "2"))
+        patch.setattr(command, "upgrade", lambda config, _: upgrade(config, "2"))
         migrate(connection)
     rows = [
         {
