@@ -192,6 +192,16 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
             "bank.commands:app",
             "Set up, run and check your bank, and manage the member banks.",
             subcommands={
+                "show": Entry("bank.standing:show"),
+                "admit": Entry("bank.admission:admit"),
+                "amend": Entry("bank.amendment:amend"),
+                "unlist": Entry("bank.amendment:unlist"),
+                "suspend": Entry("bank.suspension:suspend"),
+                "reinstate": Entry("bank.standing:reinstate"),
+                "leave": Entry("bank.standing:leave"),
+                "cancel-leave": Entry("bank.standing:cancel_leave"),
+                "change-asset": Entry("bank.standing:change_asset"),
+                "recovery": Entry("bank.recovery:app"),
                 "list": Entry("bank.list_command:list_banks"),
                 "setup": Entry(
                     "bank.setup_command:set_up_bank",

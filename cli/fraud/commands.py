@@ -28,11 +28,8 @@ from tallystick.services.compliance.fraud_alerts.queries import (
 )
 from tallystick.services.database.cursor import decode_position
 from tallystick.services.database.tables.fraud import Health
-from tallystick.services.fraud.config import (
-    load_config,
-    load_feature_settings,
-    query_books,
-)
+from tallystick.services.fraud.config import load_config
+from tallystick.services.fraud.configured_data import load_feature_settings, query_books
 from tallystick.services.fraud.features import VERSION
 from tallystick.services.fraud.history.reader import parse_start_time, read_history
 from tallystick.services.fraud.model_approval import (

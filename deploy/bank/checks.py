@@ -88,7 +88,7 @@ from tallystick.services.compliance.screening.signed_log import find_trust_error
 from tallystick.services.database.queries.reserve_statements import load_statements
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.fraud.config import load_config as load_fraud
-from tallystick.services.fraud.config import query_books
+from tallystick.services.fraud.configured_data import query_books
 from tallystick.services.fraud.screening.list_removals import describe_proposals
 from tallystick.services.iso.config import IsoConfig
 from tallystick.services.iso.config import load_config as load_gateway

@@ -2,19 +2,21 @@
 
 import os
 from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import AbstractContextManager
 from functools import partial
+from multiprocessing import get_context
 from pathlib import Path
 
+from tallystick.common.child_processes import follow_parent
 from tallystick.deploy.bank.instances import DRAIN_DELAY_S, select_instance
 from tallystick.deploy.bank.restore_record import require_new_tokens
 from tallystick.deploy.bank.restored_observer import prepare_observer
 from tallystick.deploy.bank.runner import SHUTDOWN_S_MAX, BankRunner
 from tallystick.deploy.bank.settings import InstanceSettings
-from tallystick.deploy.bank.upgrade_check import require_confirmed_bank
 from tallystick.node.maintenance.verify.findings import Progress
-from tallystick.server.http.readiness import DRAIN_DELAY_VARIABLE
 from tallystick.server.process.log_setup import configure_logging
+from tallystick.server.process.supervision_terms import DRAIN_DELAY_VARIABLE
 from tallystick.server.process.supervisor import Supervisor, run_service
 
 
@@ -28,7 +30,8 @@ def run_bank(
     with_node: bool,
 ) -> int:
     """Run one of the bank's instances, by default this machine's, and return the exit code."""
-    require_confirmed_bank(folder)
+    with ProcessPoolExecutor(1, get_context("fork"), follow_parent) as child:
+        child.submit(_check_upgrade, folder).result()
     require_new_tokens(folder)
     if instance := select_instance(folder, instance_name):
         os.environ.setdefault(DRAIN_DELAY_VARIABLE, str(DRAIN_DELAY_S))
@@ -44,3 +47,10 @@ def run_bank(
         )
 
     return run_service("bank", "warning", supervise)
+
+
+def _check_upgrade(folder: Path) -> None:
+    """Run in a child process, so that the supervisor does not keep the database code in memory."""
+    from tallystick.deploy.bank.upgrade_check import require_confirmed_bank
+
+    require_confirmed_bank(folder)

@@ -45,7 +45,7 @@ from tallystick.services.books.backup.restoration import RestoreResult, RestoreS
 from tallystick.services.compliance.restores.witness import reinstate_remembered_stops
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.fraud.config import load_config as load_fraud
-from tallystick.services.fraud.config import query_books
+from tallystick.services.fraud.configured_data import query_books
 from tallystick.services.fraud.screening.composition import open_screener
 from tallystick.services.fraud.screening.control_sender import open_attester_wallet
 from tallystick.services.fraud.screening.freeze_recorder import FreezeRecorder

@@ -20,7 +20,7 @@ from tallystick.services.books.backup.restoration import RestoreResult
 from tallystick.services.books.backup.sqlite_store import list_replaced_stores
 from tallystick.services.compliance.screening.lists import list_versions
 from tallystick.services.fraud.config import load_config as load_fraud
-from tallystick.services.fraud.config import query_books
+from tallystick.services.fraud.configured_data import query_books
 from tallystick.services.personal_data.key_separation import are_postgres
 from tallystick.services.runtime.books_config import load_config as load_books
 from tallystick.wallet.core.display_text import format_timestamp

@@ -7,8 +7,6 @@ from typing import Final
 
 from tallystick.common.path_checks import path_exists
 from tallystick.deploy.bank.services import NODE, SETTINGS_FILES, list_services
-from tallystick.deploy.founding.node_process import is_node_running, needs_snapshot
-from tallystick.deploy.validator.ledger_download import compute_retention_start_ms, download_ledger
 from tallystick.node.config import load_config as load_node
 from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
 
@@ -34,7 +32,16 @@ def prepare_observer(
                 "from it. Start the observer, or omit --no-node"
             )
         return
-    if path_exists(node.data / "ledger") or is_node_running(config):
+    if path_exists(node.data / "ledger"):
+        return
+    # These import most of a node, which `bank run` would otherwise always keep in memory.
+    from tallystick.deploy.founding.node_process import is_node_running, needs_snapshot
+    from tallystick.deploy.validator.ledger_download import (
+        compute_retention_start_ms,
+        download_ledger,
+    )
+
+    if is_node_running(config):
         return
     report("node: the observer has no ledger, and downloads it from the validators")
     if asyncio.run(needs_snapshot(config, _VALIDATOR_TIMEOUT_S, lambda _: None)):

@@ -31,8 +31,8 @@ from tallystick.deploy.bank.services import (
 from tallystick.deploy.bank.settings import InstanceSettings
 from tallystick.node.config import load_config as load_node
 from tallystick.node.storage.folder_lock import FolderInUse, FolderLock
+from tallystick.server.process.supervision_terms import LIST_PROBLEM
 from tallystick.server.process.supervisor import EXIT_HALTED
-from tallystick.services.fraud.health import LIST_PROBLEM
 
 TICK_S: Final = 0.25
 READY_PROBE_INTERVAL_S: Final = 5.0

@@ -33,7 +33,7 @@ from tallystick.deploy.systemd import service_requirements as requirements
 from tallystick.deploy.systemd.installed_units import find_installed_unit
 from tallystick.deploy.systemd.unit_files import Service
 from tallystick.node.config import load_config as load_node
-from tallystick.server.http.readiness import DRAIN_DELAY_VARIABLE
+from tallystick.server.process.supervision_terms import DRAIN_DELAY_VARIABLE
 from tallystick.services.fraud.config import load_config as load_fraud
 from tallystick.services.iso.config import load_config as load_gateway
 from tallystick.services.reserve.config import load_config as load_reserve

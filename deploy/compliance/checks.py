@@ -30,7 +30,8 @@ from tallystick.services.compliance.screening.signed_log import read_policy
 from tallystick.services.compliance.stops.views import count_by_phase
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.tables.user_data import APPROVALS
-from tallystick.services.fraud.config import FraudConfig, load_config, open_books_database
+from tallystick.services.fraud.config import FraudConfig, load_config
+from tallystick.services.fraud.configured_data import open_books_database
 from tallystick.services.fraud.features import VERSION
 from tallystick.services.fraud.model_approval import read_approval_state
 from tallystick.services.fraud.models.model_store import load_model

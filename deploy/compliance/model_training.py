@@ -5,7 +5,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tallystick.deploy.compliance.fraud_folder import share_directories
-from tallystick.services.fraud.config import FraudConfig, load_feature_settings, query_books
+from tallystick.services.fraud.config import FraudConfig
+from tallystick.services.fraud.configured_data import load_feature_settings, query_books
 from tallystick.services.fraud.history.examples import build_history_examples
 from tallystick.services.fraud.history.reader import HistoryOptions, parse_start_time, read_history
 from tallystick.services.fraud.ledger_examples import load_ledger_examples

@@ -2,18 +2,12 @@
 
 from typing import Literal, TypeAlias
 
-from pydantic import BaseModel, ConfigDict
-
-from tallystick.server.http.schemas import Hex
+from tallystick.server.http.schemas import Hex, Model
 
 Action: TypeAlias = Literal["allow", "report", "hold", "reject"]
 
 
-class _Model(BaseModel):
-    model_config = ConfigDict(extra="forbid", frozen=True)
-
-
-class LimitUsage(_Model):
+class LimitUsage(Model):
     """A limit that applies to the account. Quantities are expressed in `unit`."""
 
     asset: str
@@ -37,14 +31,14 @@ class LimitUsage(_Model):
     """When the limit's counter started. Null if there is no counter or the caller is a customer."""
 
 
-class ReservedFunds(_Model):
+class ReservedFunds(Model):
     """The funds reserved for pending payments in one asset. The account's balance excludes them."""
 
     asset: str
     amount_minor: int
 
 
-class DeferredAmount(_Model):
+class DeferredAmount(Model):
     """The amount reserved or queued in one hour, which counts towards the account's 24-hour
     limit."""
 
@@ -54,7 +48,7 @@ class DeferredAmount(_Model):
     amount_minor: int
 
 
-class RestrictionInForce(_Model):
+class RestrictionInForce(Model):
     """A restriction on the account or on its customer."""
 
     whole_customer: bool
@@ -71,7 +65,7 @@ class RestrictionInForce(_Model):
     """For a screening hit, the payee of the rejected payment."""
 
 
-class IncomingPaymentFinding(_Model):
+class IncomingPaymentFinding(Model):
     """A record of an incoming payment that was reported or rejected under the account's limits."""
 
     height: int
@@ -85,7 +79,7 @@ class IncomingPaymentFinding(_Model):
     threshold: int
 
 
-class ConfidentialControls(_Model):
+class ConfidentialControls(Model):
     """The controls that are visible only to the account's bank and regulators."""
 
     customer: Hex | None
@@ -96,7 +90,7 @@ class ConfidentialControls(_Model):
     incoming_total: int
 
 
-class LimitsResponse(_Model):
+class LimitsResponse(Model):
     """An account's limits as of the last certified block. The response has no proof."""
 
     account: Hex

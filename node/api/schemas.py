@@ -12,17 +12,13 @@ from enum import Enum
 from typing import Annotated, Any, Literal, TypeAlias
 
 from msgspec import Struct
-from pydantic import BaseModel, ConfigDict, Field, StringConstraints
+from pydantic import Field, StringConstraints
 
 from tallystick.server import bounds
-from tallystick.server.http.schemas import Document, Hex, HexIn
+from tallystick.server.http.schemas import Document, Hex, HexIn, Model
 
 
-class _Model(BaseModel):
-    model_config = ConfigDict(extra="forbid", frozen=True)
-
-
-class TransactionsRequest(_Model):
+class TransactionsRequest(Model):
     """A request to submit one or more signed transactions."""
 
     transactions: Annotated[
@@ -45,7 +41,7 @@ class TransactionsRequest(_Model):
     """
 
 
-class Holder(_Model):
+class Holder(Model):
     """A validator's signed acknowledgement that it has durably stored a batch."""
 
     node: int
@@ -58,7 +54,7 @@ settle.
 """
 
 
-class TransactionResult(_Model):
+class TransactionResult(Model):
     """The current result of a submitted transaction. `account`, `id` and `digest` are null if the
     transaction could not be decoded.
     """
@@ -82,7 +78,7 @@ class TransactionResult(_Model):
     siblings: list[Hex]
 
 
-class TransactionsResponse(_Model):
+class TransactionsResponse(Model):
     """One result per submitted transaction, in order. If the wait times out, each result shows the
     state that its transaction has reached so far.
     """
@@ -90,7 +86,7 @@ class TransactionsResponse(_Model):
     results: list[TransactionResult]
 
 
-class Batch(_Model):
+class Batch(Model):
     """A batch of transactions that validators have stored. Each validator in `holders` has signed a
     digest of the hashes (body ids) of all transactions in the batch.
     """
@@ -109,7 +105,7 @@ class ShortTransactionsResponse(TransactionsResponse):
     batches: list[Batch]
 
 
-class IdsRequest(_Model):
+class IdsRequest(Model):
     """The payment ids to look up for one account."""
 
     ids: Annotated[
@@ -118,7 +114,7 @@ class IdsRequest(_Model):
     ]
 
 
-class IdsResponse(_Model):
+class IdsResponse(Model):
     """The requested ids that the account has already used."""
 
     used: list[Hex]
@@ -139,19 +135,19 @@ class IdsResponse(_Model):
     """With `?nonce=`, validators' signed statements (docs/reference/wire-formats.md)."""
 
 
-class ReturnsRequest(_Model):
+class ReturnsRequest(Model):
     """An encoded query about the returns of a payment (docs/reference/wire-formats.md)."""
 
     query: Annotated[str, StringConstraints(pattern=r"^([0-9a-f]{2})+$")]
 
 
-class ReturnsResponse(_Model):
+class ReturnsResponse(Model):
     """Validators' signed statements (docs/reference/wire-formats.md)."""
 
     statements: list[Hex]
 
 
-class TransactionResponse(_Model):
+class TransactionResponse(Model):
     """The state of a transaction. All fields except `account`, `id` and `state` are null until the
     transaction is included in a block.
     """
@@ -172,7 +168,7 @@ class TransactionResponse(_Model):
     """The id of the account created by an OpenAccount transaction."""
 
 
-class Balance(_Model):
+class Balance(Model):
     """An account's balance in one asset."""
 
     asset: str
@@ -180,7 +176,7 @@ class Balance(_Model):
     amount_minor: int
 
 
-class Headroom(_Model):
+class Headroom(Model):
     """An account's remaining AML limits for one asset, as of the certified block time. An asset is
     listed only if it has both a per-payment limit and a 24-hour limit. The account cannot send an
     asset that has no `Headroom` entry.
@@ -197,7 +193,7 @@ class Headroom(_Model):
     """The largest single payment that both rules would allow now."""
 
 
-class AccountProof(_Model):
+class AccountProof(Model):
     """A proof that links an account record to a certified state root."""
 
     key: Hex
@@ -207,7 +203,7 @@ class AccountProof(_Model):
     block: Document
 
 
-class AccountFields(_Model):
+class AccountFields(Model):
     """The readable part of an account's state."""
 
     account: Hex
@@ -238,7 +234,7 @@ class ConfidentialAccountResponse(AccountFields):
     """For other callers: the signed record, as `GET /v1/records` returns it."""
 
 
-class AddressResponse(_Model):
+class AddressResponse(Model):
     """Whether an Ethereum address belongs to an account."""
 
     account: Hex
@@ -246,14 +242,14 @@ class AddressResponse(_Model):
     fits: bool
 
 
-class SigningKeys(_Model):
+class SigningKeys(Model):
     """The current keys and signing threshold of an account."""
 
     keys: list[Hex]
     threshold: int
 
 
-class RootKeysResponse(_Model):
+class RootKeysResponse(Model):
     """The current keys and signing threshold of a bank's root account."""
 
     bank: int
@@ -271,13 +267,13 @@ class RootKeysResponse(_Model):
     """The holder of the role `issuer`, which receives withdrawals, or else the root account."""
 
 
-class AccountKeyResponse(_Model):
+class AccountKeyResponse(Model):
     """Whether a key is one of an account's current keys."""
 
     is_current: bool
 
 
-class HandOverResponse(_Model):
+class HandOverResponse(Model):
     """The result of a leadership transfer."""
 
     handed_over: bool
@@ -286,7 +282,7 @@ class HandOverResponse(_Model):
     view: int
 
 
-class ReadyForLevelResponse(_Model):
+class ReadyForLevelResponse(Model):
     """A validator's signed statement that it supports a protocol level. The field `meaning` is the
     hash of the protocol level's definition.
     """
@@ -300,7 +296,7 @@ class ReadyForLevelResponse(_Model):
     """The signature made with the validator's vote key."""
 
 
-class BlockResponse(_Model):
+class BlockResponse(Model):
     """A certified block. `certificate` is null if the block has no quorum certificate of its own
     and is certified through a later block."""
 
@@ -312,7 +308,7 @@ class BlockResponse(_Model):
     body_ids: list[Hex]
 
 
-class ConsistencyResponse(_Model):
+class ConsistencyResponse(Model):
     """A proof that the history up to `from` is a prefix of the history up to `to` (RFC 6962,
     section 2.1.2). Verify the proof as described in RFC 9162, section 2.1.4.2.
     """
@@ -323,7 +319,7 @@ class ConsistencyResponse(_Model):
     proof: list[Hex]
 
 
-class LinksResponse(_Model):
+class LinksResponse(Model):
     """The hashes of consecutive blocks, in order."""
 
     first: int
@@ -331,7 +327,7 @@ class LinksResponse(_Model):
     links: list[Hex]
 
 
-class EpochsResponse(_Model):
+class EpochsResponse(Model):
     """Consecutive validator set changes, in order."""
 
     epoch: int
@@ -341,7 +337,7 @@ class EpochsResponse(_Model):
     """The changes, in the same format as in a receipt."""
 
 
-class BackupResponse(_Model):
+class BackupResponse(Model):
     """The ledger state that a backup started now would contain."""
 
     height: int
@@ -349,7 +345,7 @@ class BackupResponse(_Model):
     state_root: Hex
 
 
-class Member(_Model):
+class Member(Model):
     """A validator. `up` says whether the responding node is connected to this validator, and is
     null in that node's own entry."""
 
@@ -358,7 +354,7 @@ class Member(_Model):
     up: bool | None
 
 
-class Audit(_Model):
+class Audit(Model):
     """The results of an observer's independent execution of every block."""
 
     lag_ms: int
@@ -366,7 +362,7 @@ class Audit(_Model):
     divergence: str | None
 
 
-class StatusResponse(_Model):
+class StatusResponse(Model):
     """The status of a node. `audit` is null unless the node is an observer."""
 
     network: str
@@ -404,7 +400,7 @@ class StatusResponse(_Model):
     audit: Audit | None
 
 
-class EvidenceResponse(_Model):
+class EvidenceResponse(Model):
     """The equivocation evidence that this node has collected. Each document can be checked with
     `tallystick evidence verify`.
     """
@@ -414,7 +410,7 @@ class EvidenceResponse(_Model):
     """The total number of documents. If the response has fewer, request the rest with `?from=`."""
 
 
-class AwaitedMember(_Model):
+class AwaitedMember(Model):
     """A validator that the node is waiting for. `up` is null if the entry describes the responding
     node itself, which means that the node is waiting for its own disk or host.
     """
@@ -425,7 +421,7 @@ class AwaitedMember(_Model):
     down_since_ms: int | None
 
 
-class WhyStalledResponse(_Model):
+class WhyStalledResponse(Model):
     """The diagnosis of a consensus stall. If `stalled` is false, the response describes the next
     expected consensus step.
     """
@@ -464,7 +460,7 @@ class WhyStalledResponse(_Model):
     """For how long blocks have become final without this validator's vote."""
 
 
-class ReadyResponse(_Model):
+class ReadyResponse(Model):
     """Whether the node is ready for requests. If the node is not ready, `missing` lists the
     reasons."""
 

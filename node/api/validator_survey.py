@@ -8,7 +8,6 @@ from typing import Final
 
 import msgspec
 from aiohttp import web
-from pydantic import BaseModel, ConfigDict
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -16,14 +15,10 @@ from tallystick.network.wire.validator_survey import Contact
 from tallystick.node.api.dependencies import DEPENDENCIES
 from tallystick.node.api.route_terms import ANYBODY_KNOWN
 from tallystick.server.http.route import RouteTable
-from tallystick.server.http.schemas import Hex
+from tallystick.server.http.schemas import Hex, Model
 
 
-class _Model(BaseModel):
-    model_config = ConfigDict(extra="forbid", frozen=True)
-
-
-class NodeSigningKeys(_Model):
+class NodeSigningKeys(Model):
     """The public keys of the signing keys that a node has loaded. `checkpoint_key` is empty in a
     network without checkpoints.
     """
@@ -32,7 +27,7 @@ class NodeSigningKeys(_Model):
     checkpoint_key: Hex
 
 
-class NodeReport(_Model):
+class NodeReport(Model):
     """What a node reports about itself. `keys` includes keys that are staged for a rotation."""
 
     epoch: int
@@ -43,7 +38,7 @@ class NodeReport(_Model):
     peers_up: list[int]
 
 
-class SurveyedNode(_Model):
+class SurveyedNode(Model):
     """The responding node, a peer, or a peer of a peer. `report` is null if the node is downloading
     a snapshot or being repaired (`maintenance`), or sent no report (`no_report`).
     """
@@ -54,7 +49,7 @@ class SurveyedNode(_Model):
     report: NodeReport | None
 
 
-class ListedValidator(_Model):
+class ListedValidator(Model):
     """A current validator and the keys that the ledger lists for it."""
 
     id: int
@@ -63,7 +58,7 @@ class ListedValidator(_Model):
     tls_key_hash: Hex
 
 
-class ValidatorsResponse(_Model):
+class ValidatorsResponse(Model):
     """The current validators, and the running nodes that are or could become validators."""
 
     node: int
@@ -71,7 +66,7 @@ class ValidatorsResponse(_Model):
     nodes: list[SurveyedNode]
 
 
-class DescriptorsResponse(_Model):
+class DescriptorsResponse(Model):
     """A MessagePack array of address descriptors, each to be verified against the validator set."""
 
     descriptors: Hex

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from aiohttp import web
-from pydantic import BaseModel, ConfigDict
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.wire.bounds import PARTICIPANTS_MAX
@@ -21,15 +20,14 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server import bounds
 from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.server.http.route import Handler, Route
+from tallystick.server.http.schemas import Model
 
 _NUMBER: Final = re.compile(r"[1-9][0-9]{0,4}")
 _ACCEPT_PARAMETER: Final = re.compile(rf";\s*{LEVEL_HEADER}=(\w+)", re.IGNORECASE)
 
 
-class OutdatedClient(BaseModel):
+class OutdatedClient(Model):
     """A client that declared no protocol level, or a level older than the server's newest."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True)
 
     subject: str
     """The client's name in the server's log: `token:SUBJECT` or `key:NAME`."""
@@ -39,10 +37,8 @@ class OutdatedClient(BaseModel):
     last_seen_ms: int
 
 
-class OutdatedClientsResponse(BaseModel):
+class OutdatedClientsResponse(Model):
     """The outdated clients that this server has seen recently."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True)
 
     level_newest: int
     """The newest protocol level that the server supports. Clients at this level are not listed."""

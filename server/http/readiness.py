@@ -18,13 +18,13 @@ from aiohttp import web
 from tallystick.common.background_tasks import run_detached
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
+from tallystick.server.process.supervision_terms import DRAIN_DELAY_VARIABLE
 
 DATABASE_UNAVAILABLE: Final = "the database is unavailable"
 SHUTTING_DOWN: Final = "the service is shutting down"
 CHECK_TIMEOUT_S: Final = 3.0
 READINESS_QUERY: Final = {"scope": "`instance` ignores a stalled or lagging ledger."}
 
-DRAIN_DELAY_VARIABLE: Final = "TALLYSTICK_DRAIN_DELAY_S"
 DRAIN_DELAY_S_MAX: Final = 5
 DRAIN_S: Final = 8.0
 """Time from the start of draining until requests are cancelled. It is below the supervisor's

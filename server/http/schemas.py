@@ -14,6 +14,12 @@ RECEIPT_FILE: Final = "Receipt file"
 """The `wire_format` of a route that returns a receipt."""
 
 
+class Model(BaseModel):
+    """Base class for immutable JSON objects that reject unknown fields."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+
 class Problem(BaseModel):
     """An error response (RFC 9457 problem+json). Additional members give details of the error."""
 
@@ -36,9 +42,7 @@ class Readiness(BaseModel):
     missing: list[str]
 
 
-class HealthResponse(BaseModel):
+class HealthResponse(Model):
     """The response to a successful liveness check."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True)
 
     status: Literal["ok"]

@@ -320,7 +320,6 @@ def raise_open_file_limit() -> None:
 
 def tune_garbage_collector(thresholds: tuple[int, int, int] = GC_THRESHOLDS) -> None:
     """Tune Python's garbage collector to run rarely and to skip all objects that already exist."""
-    gc.unfreeze()  # A service that restarts within its process leaves garbage among them.
     gc.collect()
     gc.freeze()
     gc.collect()  # otherwise the frozen objects count towards the next full collection's threshold

@@ -3,26 +3,16 @@
 Unknown fields are errors, and all errors are reported together. Paths are relative to the file.
 """
 
-import asyncio
 import re
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal
 
 from tallystick.common.address import find_address_errors
-from tallystick.common.errors import OperationalError
 from tallystick.common.key_source import ExternalKey, KeySource
-from tallystick.network.wire.errors import Refused
 from tallystick.server.config import load_settings
-from tallystick.services.database.read_snapshot import Books
-from tallystick.services.fraud.feature_settings import FeatureSettings, parse_thresholds
-from tallystick.services.fraud.history.customers import read_customer_kinds
-from tallystick.services.runtime.books_config import load_config as load_books
-from tallystick.services.runtime.books_database import open_books_reader
 
 KEY_BYTES: Final = 33
-T = TypeVar("T")
 _ACCOUNT: Final = re.compile(r"[0-9a-fA-F]{40}")
 PUBLIC_KEY: Final = re.compile(r"0[23][0-9a-fA-F]{64}")
 _PERCENT: Final = re.compile(r"([0-9]{1,3})\s?%")
@@ -144,50 +134,6 @@ def load_config(path: Path) -> FraudConfig:
     return load_settings(
         path, FraudConfig, _find_config_errors, normalize=_normalize_settings, expected=_EXPECTED
     )
-
-
-def open_books_database(config: FraudConfig) -> Books:
-    """Open the books database that fraud.toml refers to; the caller must close it. Raise
-    `OperationalError` if `books` is not set.
-    """
-    if config.books is None:
-        raise OperationalError("`books` is not set in fraud.toml, so there is no ledger to read")
-    try:
-        settings = load_books(config.books)
-    except OperationalError as error:
-        raise OperationalError(
-            f"`books` in fraud.toml must be the path of books.toml: {error}"
-        ) from None
-    return open_books_reader(settings, config.books)
-
-
-def query_books(settings: FraudConfig, query: Callable[[Books], Awaitable[T]]) -> T:
-    """Run `query` on the books database and return its result. Raise `OperationalError` if the
-    database is unavailable.
-    """
-
-    async def run_query() -> T:
-        books = open_books_database(settings)
-        try:
-            return await query(books)
-        except Refused as error:
-            raise OperationalError(error.detail) from None
-        finally:
-            await books.database.close()
-
-    return asyncio.run(run_query())
-
-
-def load_feature_settings(config: FraudConfig, books: Books | None = None) -> FeatureSettings:
-    """Return the configured thresholds and kinds of customer. Without `books`, every asset has the
-    decimal places of ISO 4217.
-
-    Raises:
-        OperationalError: A threshold or the customers file is invalid.
-    """
-    exponents = {asset.code: asset.exponent for asset in books.genesis.assets} if books else {}
-    kinds = {} if config.customers is None else read_customer_kinds(config.customers)
-    return FeatureSettings(parse_thresholds(config.thresholds, exponents), kinds, exponents)
 
 
 def _normalize_settings(document: dict[str, Any]) -> dict[str, Any]:

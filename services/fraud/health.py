@@ -8,12 +8,11 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from tallystick.common.clock import unix_ms
+from tallystick.server.process.supervision_terms import LIST_PROBLEM
 from tallystick.services.database.tables.fraud import Health
 from tallystick.services.fraud.screening.metrics import ScreeningStatus
 from tallystick.services.runtime.level_wait import LevelWait
 
-LIST_PROBLEM: Final = "a sanctions list is missing or cannot be loaded"
-"""The service then runs, but clears nothing. After a restore, this may need officers."""
 UNABLE_TO_ASSESS: Final = 1_000_000
 """The impairment of an instance without any validator, or without its signer, lists or rules."""
 ALERT_COUNT_INTERVAL_MS: Final = 3_600_000

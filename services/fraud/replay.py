@@ -19,7 +19,8 @@ from tallystick.services.database.queries.index_ranges import administrative_con
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.tables.fraud import LATE_MESSAGES
 from tallystick.services.fraud.activity_store.temporary_store import open_temporary_activities
-from tallystick.services.fraud.config import FraudConfig, query_books
+from tallystick.services.fraud.config import FraudConfig
+from tallystick.services.fraud.configured_data import query_books
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.half_space_trees import DIGEST

@@ -5,6 +5,7 @@ Several instances can share one PostgreSQL database (`active_instance`).
 """
 
 import asyncio
+import gc
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -33,7 +34,8 @@ from tallystick.services.database.queries.active_limits import get_protocol_leve
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.fraud.active_instance import Job, run_when_active
 from tallystick.services.fraud.attestations import ScoreAttester
-from tallystick.services.fraud.config import FraudConfig, open_books_database
+from tallystick.services.fraud.config import FraudConfig
+from tallystick.services.fraud.configured_data import open_books_database
 from tallystick.services.fraud.history_store.stored_history import HistoryOwner
 from tallystick.services.fraud.http import FraudHttpServer
 from tallystick.services.fraud.key_check import KeyCheck
@@ -135,6 +137,7 @@ async def serve_fraud(
             log.warning("the books' database has lost scores: these payments are scored again")
         except* Unreachable:
             await asyncio.sleep(APPROVAL_POLL_S)
+        gc.unfreeze()  # so that the next start collects this run's objects
 
 
 async def _resume_service(

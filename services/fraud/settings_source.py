@@ -9,7 +9,8 @@ import structlog
 
 from tallystick.common.errors import OperationalError
 from tallystick.services.database.read_snapshot import Books
-from tallystick.services.fraud.config import FraudConfig, load_feature_settings
+from tallystick.services.fraud.config import FraudConfig
+from tallystick.services.fraud.configured_data import load_feature_settings
 from tallystick.services.fraud.settings_log import SETTINGS_FILE, SettingsLog
 from tallystick.services.fraud.shared_files import merge_log, read_file_sizes
 from tallystick.services.sql.connections import Database

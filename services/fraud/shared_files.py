@@ -19,7 +19,8 @@ from tallystick.common.atomic_files import write_output
 from tallystick.common.errors import OperationalError
 from tallystick.common.path_checks import find_paths, path_exists
 from tallystick.services.database.tables.fraud import FILES
-from tallystick.services.fraud.config import FraudConfig, MonitoredBank, open_books_database
+from tallystick.services.fraud.config import FraudConfig, MonitoredBank
+from tallystick.services.fraud.configured_data import open_books_database
 from tallystick.services.fraud.model_approval import (
     LOG_FILE,
     MODEL_LOG,

@@ -10,7 +10,8 @@ from localnet.payment_hub import Status
 from localnet.waiting import wait_until
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.database.tables.screening import HITS, STOPPED
-from tallystick.services.fraud.config import load_config, query_books
+from tallystick.services.fraud.config import load_config
+from tallystick.services.fraud.configured_data import query_books
 from tallystick.services.sql.changes import Topic, change_rows
 from tallystick.wallet.core import approvals
 from tallystick.wallet.errors import WalletError

@@ -11,15 +11,11 @@ from types import UnionType
 from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from msgspec import Struct, UnsetType, structs
-from pydantic import BaseModel, ConfigDict, Field, StringConstraints, create_model
+from pydantic import Field, StringConstraints, create_model
 
-M = TypeVar("M", bound="Model")
+from tallystick.server.http.schemas import Model
 
-
-class Model(BaseModel):
-    """Base class for immutable JSON objects that reject unknown fields."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True)
+M = TypeVar("M", bound=Model)
 
 
 def optional_field() -> Any:

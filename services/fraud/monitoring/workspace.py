@@ -10,7 +10,8 @@ from tallystick.common.path_checks import path_exists
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.fraud.config import FraudConfig, load_feature_settings, query_books
+from tallystick.services.fraud.config import FraudConfig
+from tallystick.services.fraud.configured_data import load_feature_settings, query_books
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.history.cells import parse_bank
 from tallystick.services.fraud.history.reader import HistoryOptions, read_history

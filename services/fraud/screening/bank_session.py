@@ -13,7 +13,8 @@ from tallystick.services.compliance.cases.blocked_amount_queries import (
 from tallystick.services.database.queries.name_lookup import lookup_account_bank
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.visibility import Viewer
-from tallystick.services.fraud.config import FraudConfig, query_books
+from tallystick.services.fraud.config import FraudConfig
+from tallystick.services.fraud.configured_data import query_books
 from tallystick.services.fraud.screening.administration import resolve_bank
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.services.runtime.books_config import load_config as load_books_config

@@ -17,7 +17,8 @@ from tallystick.services.compliance.restores import freeze_markers
 from tallystick.services.compliance.screening import hits, lists
 from tallystick.services.database.tables.restores import FREEZE_MARKERS
 from tallystick.services.database.tables.screening import HITS, LISTS
-from tallystick.services.fraud.config import FraudConfig, load_config, open_books_database
+from tallystick.services.fraud.config import FraudConfig, load_config
+from tallystick.services.fraud.configured_data import open_books_database
 from tallystick.services.fraud.screening.composition import open_screener
 from tallystick.services.fraud.screening.control_sender import open_attester_wallet
 from tallystick.services.fraud.screening.freeze_recorder import FreezeRecorder

@@ -22,7 +22,7 @@ from tallystick.__main__ import app
 from tallystick.deploy.founding.node_process import is_node_running
 from tallystick.services.compliance.screening.signed_log import add_signature, list_proposals
 from tallystick.services.fraud.config import load_config as load_fraud_config
-from tallystick.services.fraud.config import query_books
+from tallystick.services.fraud.configured_data import query_books
 from tallystick.services.fraud.monitoring.rule_store import RuleStore
 from tallystick.testing import free_base_port
 from tallystick.wallet.core.screening_statements import compute_statement_digest

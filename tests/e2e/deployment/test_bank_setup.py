@@ -34,6 +34,7 @@ from tallystick.deploy.bank.backup import check_last_backup
 from tallystick.deploy.bank.checks import BankChecks
 from tallystick.deploy.bank.role_keys import RoleKeys
 from tallystick.deploy.credentials.tokens import load_issuer
+from tallystick.deploy.founding import node_process
 from tallystick.network.proofs.governance_records import APPOINTMENT, LIMIT_AUTHOR, ROLE
 from tallystick.services.books.backup.sqlite_store import SqliteStore
 from tallystick.services.compliance.restores.account_stops import AccountStop, report_lost_stop
@@ -42,7 +43,7 @@ from tallystick.services.database.store.backup_status import read_backup_status
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.fraud.config import load_config as load_fraud
 from tallystick.services.fraud.config import load_config as load_fraud_config
-from tallystick.services.fraud.config import query_books
+from tallystick.services.fraud.configured_data import query_books
 from tallystick.services.fraud.monitoring.rule_file import parse_rules
 from tallystick.services.fraud.screening.composition import open_screener
 from tallystick.services.iso.config import load_config as load_gateway_config
@@ -723,7 +724,7 @@ def test_bank_with_an_observer_is_restored_without_its_removed_people(
     restored_observer.prepare_observer(beta.folder, messages.append, with_node=False)
     assert "omit --no-node" in messages[0]
     if is_pruned:
-        monkeypatch.setattr(restored_observer, "needs_snapshot", AsyncMock(return_value=True))
+        monkeypatch.setattr(node_process, "needs_snapshot", AsyncMock(return_value=True))
         restored_observer.prepare_observer(beta.folder, print, with_node=True)
         assert (beta.folder / "node/data/ledger").exists()
     with beta.running("--node"):

@@ -34,7 +34,11 @@ GATEWAY = "services.iso.worker services.iso.ledger_access"
             "structlog rich pygments sqlalchemy wallet.core.payment_file wallet.core.holiday_file",
         ),
         ("bank setup", "", f"{ON_DEMAND} {NODE} {GATEWAY} numpy limits eth_keyfile"),
-        ("bank run", "deploy.bank.foreground", f"{ON_DEMAND} {NODE} {GATEWAY} {SETUP} numpy"),
+        (
+            "bank run",
+            "deploy.bank.foreground",
+            f"{ON_DEMAND} {GATEWAY} {SETUP} numpy sqlalchemy aiohttp contracts wallet.client",
+        ),
         (
             "books follow",
             "services.books.app.processes services.books.sync.block_follower",

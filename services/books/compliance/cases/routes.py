@@ -12,6 +12,7 @@ from pydantic import Field, StrictInt
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.json_body import parse_json_body
+from tallystick.server.http.schemas import Model
 from tallystick.services.books.api.access_recorder import RECORDER
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, has_compliance_scope
 from tallystick.services.books.api.query_parameters import parse_account_param
@@ -24,7 +25,6 @@ from tallystick.services.books.api.route_terms import (
     TIME_RANGE_PARAMS,
 )
 from tallystick.services.books.api.serializers import build_document
-from tallystick.services.books.api.struct_models import Model
 from tallystick.services.books.api.table_export import EXPORTS, XLSX_CONTENT_TYPE, send_table
 from tallystick.services.books.compliance.cases import documents
 from tallystick.services.books.compliance.cases.access_log_routes import (

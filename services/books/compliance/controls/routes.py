@@ -17,6 +17,7 @@ from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.network.wire.transactions.controls import LimitRow, Period
 from tallystick.server.http.json_body import parse_json_body
 from tallystick.server.http.parameters import parse_path_bytes
+from tallystick.server.http.schemas import Model
 from tallystick.services.books.api.dependencies import (
     get_viewer,
     has_compliance_scope,
@@ -36,7 +37,6 @@ from tallystick.services.books.api.route_terms import (
     SEARCH_REFUSALS,
 )
 from tallystick.services.books.api.serializers import build_document
-from tallystick.services.books.api.struct_models import Model
 from tallystick.services.books.api.table_export import EXPORTS
 from tallystick.services.books.compliance.controls import documents
 from tallystick.services.compliance import restrictions

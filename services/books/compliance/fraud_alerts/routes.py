@@ -13,6 +13,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.json_body import parse_json_body
 from tallystick.server.http.middleware import PRINCIPAL
+from tallystick.server.http.schemas import Model
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, read_as_viewer, run_query
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, parse_search_query
 from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
@@ -23,7 +24,6 @@ from tallystick.services.books.api.route_terms import (
     TIME_RANGE_PARAMS,
 )
 from tallystick.services.books.api.serializers import build_document
-from tallystick.services.books.api.struct_models import Model
 from tallystick.services.books.compliance.fraud_alerts import documents
 from tallystick.services.compliance.fraud_alerts import views as fraud_views
 from tallystick.services.compliance.fraud_alerts.dispositions import record_disposition

@@ -28,7 +28,7 @@ from tallystick.deploy.bank.services import (
     BankService,
 )
 from tallystick.node.storage.folder_lock import FolderLock
-from tallystick.services.fraud.health import LIST_PROBLEM
+from tallystick.server.process.supervision_terms import LIST_PROBLEM
 from tallystick.services.reserve.service import SHUTDOWN_GRACE_S
 
 STAND_IN = """

@@ -138,7 +138,7 @@ def test_backtest_validates_draft_and_uses_ledger(monkeypatch):
 
     asyncio.run(fill_books())
     monkeypatch.setattr(
-        "tallystick.services.fraud.config.open_books_database",
+        "tallystick.services.fraud.configured_data.open_books_database",
         lambda _: Books(open_database(url), fake_ledger.genesis),
     )
     Path("customers.csv").write_text(f"account,kind\n{alice.account.hex()},person\n")

@@ -3,7 +3,8 @@
 import pytest
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.fraud.config import load_config, load_feature_settings
+from tallystick.services.fraud.config import load_config
+from tallystick.services.fraud.configured_data import load_feature_settings
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.payment_record import CustomerKind, ObservedPayment, PaymentResult
 from tallystick.services.fraud.replay import replay_scores
