@@ -14,6 +14,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.services.compliance.cases.unlisted_hits import NO_MESSAGE_REASON, hold_credit
 from tallystick.services.compliance.restores.reopening import (
     is_in_restore_grace,
+    read_restored_ms,
     select_awaited_credits,
 )
 from tallystick.services.compliance.screening.credit_legs import (
@@ -41,7 +42,9 @@ class MissingMessages:
         self._books, self._vault, self._clock_ms = screener.books, screener.vault, clock_ms
         self._position = self._seen_position = self._seen_ms = 0
         """The credits up to `_seen_position` are checked a grace period after `_seen_ms`."""
-        self._server, self._is_in_grace, self._started_ms = "", False, clock_ms()
+        self._server, self._started_ms = "", clock_ms()
+        self._restore = 0, False
+        """The latest restore's time, and whether its wait lasts. A standby can miss a whole one."""
 
     async def hold_credits(self) -> bool:
         """Check a page of credits whose grace period is over, and return whether more are due."""
@@ -62,8 +65,8 @@ class MissingMessages:
         if (server := read_server_identity(connection)) != self._server:  # hits may be lost
             self._server, self._position, self._seen_position = server, 0, 0
         is_in_grace = is_in_restore_grace(connection, self._started_ms, now_ms)
-        if is_in_grace != self._is_in_grace:
-            self._is_in_grace, self._position = is_in_grace, 0
+        if (restore := (read_restored_ms(connection), is_in_grace)) != self._restore:
+            self._restore, self._position = restore, 0
         if (after := max(self._position, search.position)) >= self._seen_position:
             self._seen_position, self._seen_ms = snapshot.last_position, now_ms
         if now_ms - self._seen_ms < search.grace_ms:

@@ -12,6 +12,7 @@ from tallystick.services.compliance.restores.reopening import RESTORE_GRACE_MS, 
 from tallystick.services.compliance.screening.lists import count_lost_freezes
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.fraud.screening.missing_messages import MissingMessages
+from tallystick.services.iso.store import interbank_store
 from tallystick.services.personal_data import holdings, person_keys
 from tallystick.services.personal_data.tables import link_records
 from tests.books.ledgers import ALDER
@@ -179,6 +180,18 @@ def test_wait_for_a_lost_message_begins_when_the_service_starts(gateway):
     count_hits = start_fraud_search(gateway)
     assert count_hits() == 0
     gateway.ledger.now_ms += RESTORE_GRACE_MS
+    assert count_hits() == 1
+
+
+def test_standby_that_takes_over_after_the_wait_checks_earlier_credits_again(gateway):
+    count_hits = start_fraud_search(gateway)
+    gateway.scenario.seal("received", (incoming := gateway.announce("Henrike Aldous")).raw)
+    gateway.harness.index_new_blocks()
+    assert count_hits() == 0  # it then stands by
+    gateway.run(gateway.database.write(interbank_store.delete_rows, [incoming.message.key.raw]))
+    gateway.run(gateway.database.write(reopen_decisions, gateway.vault, gateway.ledger.now_ms + 1))
+    gateway.ledger.now_ms += RESTORE_GRACE_MS
+    assert start_fraud_search(gateway)() == 0  # a new instance, which fails during its own wait
     assert count_hits() == 1
 
 

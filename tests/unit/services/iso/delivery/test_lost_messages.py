@@ -1,14 +1,17 @@
 """The payee's gateway recovers the messages that a restore of its store has lost."""
 
+from unittest.mock import AsyncMock, patch
+
 import pytest
 from sqlalchemy import select
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.uetr_ids import derive_payment_id
-from tallystick.services.compliance.restores.reopening import reopen_decisions
+from tallystick.services.compliance.restores.reopening import RESTORE_GRACE_MS, reopen_decisions
 from tallystick.services.compliance.screening import credit_legs
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.iso.delivery import lost_messages
+from tallystick.services.sql.changes import Watch
 from tests.books.ledgers import ALDER, BIRCH
 from tests.unit.network.iso20022.samples import UETR
 from tests.unit.services.iso.delivery.gateways import (
@@ -110,22 +113,90 @@ async def test_request_for_message_that_payer_lacks_is_refused_permanently(fake_
         assert reply.code == "NOOR"
 
 
-async def test_message_lost_in_a_restore_gets_a_case_only_after_a_longer_wait(
-    fake_ledger, tmp_path
-):
-    async def count_hits_after(wait_ms):
-        fake_ledger.now_ms += wait_ms
-        await birch.lost_messages.recover()
-        return len(await birch.database.read(lambda db: db.scalars(select(HITS.c.id)).all()))
+class RestoredBank:
+    """Birch, after a restore that has lost one message. Alder's gateway is down."""
 
+    def __init__(self, alder, birch):
+        self.alder, self.birch, self.ledger = alder, birch, birch.fake_ledger
+        self.receiver, alder.receiver = alder.receiver, None
+
+    async def start_instance(self):
+        """Return the search of a new process, which stands by."""
+        birch = self.birch
+        search = lost_messages.LostMessages(
+            birch.books, birch.vault, birch.sender, BIRCH, 5, (), lambda: self.ledger.now_ms
+        )
+        await search.start()
+        return search
+
+    async def take_over(self, search):
+        """Run the first pass of an instance that has acquired the lease."""
+        stop = AsyncMock(side_effect=StopAsyncIteration)
+        with patch.object(Watch, "wait", stop), pytest.raises(StopAsyncIteration):
+            await search.run()
+
+    async def list_hits_after(self, search, wait_ms):
+        self.ledger.now_ms += wait_ms
+        await search.recover()
+        return await self.birch.database.read(lambda db: db.scalars(select(HITS.c.state)).all())
+
+
+@pytest.fixture
+async def restored(fake_ledger, tmp_path):
     async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        await birch.lost_messages.start()
         await announce_and_settle(fake_ledger, alder)
         await lose_messages(birch)
         await birch.index()
-        await birch.database.write(reopen_decisions, birch.vault, fake_ledger.now_ms + 1_000)
-        alder.receiver = None
-        waits_ms = 0, lost_messages.RESTORE_GRACE_MS + 999, 1
-        assert [await count_hits_after(wait_ms) for wait_ms in waits_ms] == [0, 0, 1]
+        fake_ledger.now_ms += 6 * RESTORE_GRACE_MS
+        await birch.database.write(reopen_decisions, birch.vault, fake_ledger.now_ms)
+        yield RestoredBank(alder, birch)
+
+
+async def test_wait_for_a_lost_message_begins_at_the_restore_if_the_gateway_ran(restored):
+    search = restored.birch.lost_messages
+    await restored.take_over(search)
+    assert await restored.list_hits_after(search, RESTORE_GRACE_MS - 1) == []
+    assert await restored.list_hits_after(search, 1) == ["open"]
+
+
+async def test_wait_for_a_lost_message_begins_when_the_gateway_starts(restored):
+    restored.ledger.now_ms += 6 * RESTORE_GRACE_MS
+    await restored.take_over(search := await restored.start_instance())
+    assert await restored.list_hits_after(search, RESTORE_GRACE_MS - 1) == []
+    assert await restored.list_hits_after(search, 1) == ["open"]
+
+
+async def test_takeover_by_an_older_standby_does_not_restart_the_wait(restored):
+    restored.ledger.now_ms += 6 * RESTORE_GRACE_MS
+    standby, active = await restored.start_instance(), await restored.start_instance()
+    await restored.take_over(active)
+    assert await restored.list_hits_after(active, RESTORE_GRACE_MS // 2) == []
+    await restored.take_over(standby)
+    assert await restored.list_hits_after(standby, RESTORE_GRACE_MS // 2 - 1) == []
+    assert await restored.list_hits_after(standby, 1) == ["open"]
+
+
+async def test_standby_that_takes_over_after_the_wait_asks_before_it_opens_a_hit(restored):
+    standby = await restored.start_instance()
+    restored.ledger.now_ms += 6 * RESTORE_GRACE_MS
+    restored.alder.receiver = restored.receiver
+    await restored.take_over(standby)
+    assert await restored.list_hits_after(standby, RESTORE_GRACE_MS) == []
+    assert await restored.birch.index_and_deliver() == 1
+
+
+async def test_instances_with_different_start_times_open_one_hit_at_the_earlier_deadline(restored):
+    """Both search, as when the older one has not noticed yet that it has lost the lease."""
+    await restored.take_over(older := await restored.start_instance())
+    restored.ledger.now_ms += RESTORE_GRACE_MS // 2
+    await restored.take_over(newer := await restored.start_instance())
+    assert await restored.list_hits_after(older, RESTORE_GRACE_MS // 2 - 1) == []
+    assert await restored.list_hits_after(newer, 1) == []
+    assert await restored.list_hits_after(older, 0) == ["open"]
+    assert await restored.list_hits_after(newer, RESTORE_GRACE_MS) == ["open"]
+    restored.alder.receiver = restored.receiver
+    assert await restored.list_hits_after(newer, lost_messages.RETRY_MS) == ["cleared"]
 
 
 async def test_message_is_requested_for_as_long_as_its_case_is_open(fake_ledger, tmp_path):
