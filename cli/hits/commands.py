@@ -36,11 +36,13 @@ from tallystick.wallet.procedures.hit_review import (
 )
 
 _CONSEQUENCES: Final = {
-    "cleared": "Payments of this party proceed, paused ones resume, and incoming ones are "
-    "delivered. Any other amount that is already blocked must still be released",
-    "confirmed": "Payments of this party are stopped, and pending ones end. An amount that is "
-    "already blocked can now be seized",
+    "cleared": "This hit no longer stops payments. Another hit, a freeze, or lists that must be "
+    "imported can still stop them. Otherwise paused ones resume, and incoming ones are delivered. "
+    "Any other amount that is already blocked must still be released",
+    "confirmed": "Payments that match this hit are stopped, and pending ones end. An amount that "
+    "is already blocked can now be seized",
 }
+"""What a decision does to its own hit. The command does not know what else stops a party."""
 
 app = top_level_group("hits")
 
@@ -131,8 +133,8 @@ def clear(
     reader: Holder,
     json: Json = False,
 ) -> None:
-    """Clear a sanctions hit as a false positive. The cleared party's payments proceed, including
-    any blocked incoming payments.
+    """Clear a sanctions hit as a false positive. The payments that only this hit stops proceed,
+    including any blocked incoming payments.
 
     Requires an officer's personal token. Two reviewers must run the command, and each signs with
     --keystore.

@@ -15,6 +15,11 @@ from tallystick.services.compliance.alerts import (
     NewAlert,
     raise_alerts,
 )
+from tallystick.services.compliance.restores.account_stops import (
+    AccountStop,
+    derive_placeholder_id,
+    report_lost_stop,
+)
 from tallystick.services.compliance.screening.hits import ListMatch
 from tallystick.services.database.tables.screening import LOG
 from tallystick.wallet.client import Wallet
@@ -102,6 +107,24 @@ def test_officer_can_list_confirm_and_clear_hits(harness):
     decisions = [entry["subject"].split()[-1] for entry in log if entry["action"] == "decision"]
     assert decisions == ["hit_cleared", "clear_approved", "hit_confirmed"]
     assert "/v1/cases/1" in [entry["subject"] for entry in log if entry["action"] == "view"]
+
+
+@pytest.mark.parametrize("is_lost_freeze", [False, True])
+def test_decision_promises_only_what_its_own_hit_does(harness, is_lost_freeze):
+    hit = harness.hit
+    if is_lost_freeze:
+        stop = AccountStop(derive_placeholder_id(b"marker"), ALDER, STORY.fake_ledger.now_ms)
+        report = report_lost_stop, harness.vault, stop, stop.found_ms
+        harness.run(harness.database.write_durably(*report))
+        hit = stop.hit.hex()
+    rows = json.loads(harness.command("list", "--json")[1])["hits"]
+    (case,) = (str(row["case"]) for row in rows if row["id"] == hit)
+    decision = case, hit, "--reason", "Checked."
+    assert "Payments that match this hit are stopped" in harness.command("confirm", *decision)[1]
+    for reviewer in REVIEWERS:
+        _, output = harness.command("clear", *decision, "--reverse", reviewer=reviewer)
+    assert "This hit no longer stops payments." in output
+    assert "Another hit, a freeze, or lists that must be imported can still stop them." in output
 
 
 def test_batch_shows_every_hit_and_asks_before_it_decides(harness):
