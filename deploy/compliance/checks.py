@@ -3,7 +3,7 @@
 They read fraud.toml, the books database and the fraud service's `/readyz`, and need no key.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -22,7 +22,11 @@ from tallystick.deploy.doctor.findings import (
     warning_finding,
 )
 from tallystick.services.compliance.cases.pending_payments import find_pending_hits
-from tallystick.services.compliance.cases.refused_controls import count_refused_controls
+from tallystick.services.compliance.cases.refused_controls import (
+    count_refused_controls,
+    list_conflict_cases,
+    list_refusal_cases,
+)
 from tallystick.services.compliance.restores.reopening import read_restored_ms
 from tallystick.services.compliance.screening.lists import count_lost_freezes, has_missing_keys
 from tallystick.services.compliance.screening.policy import Policy
@@ -52,6 +56,7 @@ SETUP_REMEDY: Final = (
 BOOKS_LAG_MS_MAX: Final = 120_000
 """An idle network produces a block at least once a minute."""
 READYZ_TIMEOUT_S: Final = 10.0
+NAMED_CASES_MAX: Final = 20
 
 
 class _Validators(Struct):
@@ -93,6 +98,16 @@ async def _count_unnamed_customers(books: Books, config: FraudConfig, path: Path
     own_accounts = set(map(bytes.fromhex, (config.account, *read_opened_accounts(path).values())))
     async with open_screener(config, books) as screener:
         return await books.run_query(count_unnamed_accounts, screener.vault, bank, own_accounts)
+
+
+def _refer_to_officers(cases: Sequence[int]) -> str:
+    """Return a remedy that names these cases. There is none until an alert has been filed."""
+    if not cases:
+        return "Tell your compliance officers now."
+    names = ", ".join(f"case {number}" for number in cases[:NAMED_CASES_MAX])
+    if len(cases) > NAMED_CASES_MAX:
+        names += f" and {len(cases) - NAMED_CASES_MAX:,} more"
+    return f"Tell your compliance officers now about {names}."
 
 
 class _BankChecks:
@@ -187,10 +202,12 @@ class _BankChecks:
         refused = count_refused_controls(snapshot, bank)
         if refused.conflicts:
             message = f"Stopped payments whose money may have left twice: {refused.conflicts:,}."
-            yield error_finding("conflicts", message, "Tell your compliance officers now.")
+            advice = _refer_to_officers(list_conflict_cases(connection, bank))
+            yield error_finding("conflicts", message, advice)
         if refused_count := refused.total:
             message = f"Blocks and freezes that are not in force: {refused_count:,}."
-            yield warning_finding("refusals", message, "Tell your compliance officers now.")
+            advice = _refer_to_officers(list_refusal_cases(connection, bank))
+            yield warning_finding("refusals", message, advice)
         pending_hits = find_pending_hits(snapshot, bank).values()
         outgoing = sum("open" in states.values() for states in pending_hits)
         held = count_by_phase(connection, bank, only_incoming=True).total()

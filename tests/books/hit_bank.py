@@ -7,6 +7,7 @@ from pathlib import Path
 
 from tallystick.common.errors import OperationalError
 from tallystick.contracts.protocol_levels import NEWEST
+from tallystick.deploy.compliance.checks import _BankChecks
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions.instructions import InstructionOption
@@ -116,6 +117,16 @@ class HitBank(FakeBank):
                 if hit["screened_name"] == name:
                     return f"/cases/{summary['number']}", hit
         raise LookupError(name)
+
+    def read_remedies(self) -> dict[str, str]:
+        """Return the remedies of `bank check` for waiting payments, by subject."""
+        books = self.harness.books
+        checks = _BankChecks(None, "", ALDER, "alder", books)
+        findings = self.harness.run(books.run_query(lambda view: [*checks.check_waiting(view)]))
+        return {finding.subject: finding.remedy for finding in findings}
+
+    def name_case(self, name: str) -> str:
+        return self.find_hit(name)[0].replace("/cases/", "case ")
 
     def decide(self, name: str, action: str, user: str = "", **fields: str) -> PageResponse:
         """Make a decision as `user`, or else as all the reviewers whom it needs."""

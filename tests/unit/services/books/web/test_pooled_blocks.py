@@ -7,7 +7,6 @@ import pytest
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.contracts import blocked_amounts
-from tallystick.deploy.compliance.checks import _BankChecks
 from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import RestrictionFlag
@@ -182,9 +181,7 @@ def test_reviewer_cannot_hide_an_obstructed_block_on_a_customers_account(gateway
 
     def list_warnings():
         gateway.work(rounds=2)
-        checks = _BankChecks(None, "", ALDER, "alder", books := gateway.harness.books)
-        findings = gateway.run(books.run_query(lambda snapshot: [*checks.check_waiting(snapshot)]))
-        return [finding.subject for finding in findings]
+        return list(gateway.bank.read_remedies())
 
     name, customer = "Fenna Quorrindale", gateway.bank.customer()
     gateway.bank.import_name(name)
@@ -197,6 +194,29 @@ def test_reviewer_cannot_hide_an_obstructed_block_on_a_customers_account(gateway
     assert "refusals" in list_warnings()
     block("USD", AMOUNT_MINOR)
     assert "refusals" not in list_warnings()
+
+
+def test_bank_check_names_only_the_cases_whose_blocks_are_not_in_force(gateway, monkeypatch):
+    def receive(name, is_obstructed):
+        gateway.bank.import_name(name)
+        incoming = gateway.announce(name, customer := gateway.bank.customer())
+        if is_obstructed:
+            reference = gateway.scenario.digest(incoming.raw)
+            fields = {"reference": reference, "asset": "USD", "amount_minor": 1}
+            order = gateway.bank.reviewer, customer, RestrictionFlag.BLOCK_AMOUNT
+            gateway.scenario.seal("blocked", gateway.scenario.make_restriction(*order, **fields))
+        gateway.scenario.seal("received", incoming.raw)
+        gateway.work(rounds=2)
+        return gateway.bank.name_case(name)
+
+    first = receive("Isolde Varnhagen", is_obstructed=True)
+    blocked = receive("Tobiah Wrenmoor", is_obstructed=False)
+    last = receive("Maelis Okonkwright", is_obstructed=True)
+    assert len({first, blocked, last}) == 3
+    advice = f"Tell your compliance officers now about {first}"
+    assert gateway.bank.read_remedies()["refusals"] == f"{advice}, {last}."
+    monkeypatch.setattr("tallystick.deploy.compliance.checks.NAMED_CASES_MAX", 1)
+    assert gateway.bank.read_remedies()["refusals"] == f"{advice} and 1 more."
 
 
 @pytest.mark.parametrize(

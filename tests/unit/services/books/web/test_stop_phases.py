@@ -175,6 +175,7 @@ def test_partial_repayment_under_the_returns_id_is_a_conflict(gateway):
         1,
     )
     assert "may have left twice" in gateway.decide_payment(NAME, "return_payment").text
+    assert gateway.bank.read_remedies()["conflicts"].endswith(f" {gateway.bank.name_case(NAME)}.")
     assert "Seize the money" not in gateway.bank.sign_in().open(gateway.bank.find_hit(NAME)[0]).text
     gateway.decide_payment(NAME, "waive_step")
     gateway.work(1)

@@ -343,6 +343,7 @@ def test_case_says_why_the_ledger_refused_a_freeze(gateway, monkeypatch):
     monkeypatch.undo()
     assert RejectReason.TOO_MANY_RESTRICTIONS.sentence in gateway.close_case(name).text
     assert re.search(r"refused [^.]*1 freeze", bank.sign_in().open("/").text)
+    assert bank.read_remedies()["refusals"].endswith(f" about {bank.name_case(name)}.")
     bank.enforce()
     assert gateway.close_case(name).status == 303
 
