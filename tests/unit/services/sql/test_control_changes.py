@@ -1,5 +1,7 @@
 """Every change to a control, a bank or a pending payment wakes their watchers. No payment does."""
 
+from unittest.mock import AsyncMock, Mock
+
 import pytest
 from sqlalchemy import select
 
@@ -8,6 +10,10 @@ from tallystick.network.wire.transactions import Attest, Subject
 from tallystick.network.wire.transactions.controls import Assessment, PauseAction, RestrictionFlag
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.database.read_snapshot import Books
+from tallystick.services.fraud.screening.enforcement import HitEnforcement
+from tallystick.services.iso.payment.freeze_watch import FreezeWatch
+from tallystick.services.iso.payment.pending_watch import PendingWatch
+from tallystick.services.iso.payment.suspension_watch import SuspensionWatch
 from tallystick.services.sql.changes import CHANNEL, Topic
 from tallystick.services.sql.connections import open_database
 from tests.books.ledgers import ALDER, initialize_from_template
@@ -78,3 +84,17 @@ async def test_screened_payment_announces_no_change(tmp_path):
     scenario.seal("assessed", attestation)
     scenario.seal("paid", payment)
     assert (await index_each_block(ledger, tmp_path))[-2:] == [(False, False)] * 2
+
+
+@pytest.mark.parametrize("watcher", [FreezeWatch, HitEnforcement, PendingWatch, SuspensionWatch])
+async def test_watcher_waits_for_controls_and_not_for_payments(watcher):
+    """Its fallback poll would hide a missing topic from every other test."""
+    books, changes = Mock(), Mock(wait=AsyncMock(side_effect=StopAsyncIteration))
+    books.database.watch.return_value = changes
+    steps = "_stop_payments", "run_round", "check", "cancel_payments"
+    loop = Mock(books=books, _books=books, restrictions=Mock(books=books))
+    loop.configure_mock(**{step: AsyncMock(return_value=0) for step in steps})
+    with pytest.raises(StopAsyncIteration):
+        await watcher.run(loop)
+    topics = set(books.database.watch.call_args.args)
+    assert topics - {Topic.RECORDS} == {Topic.CONTROLS}

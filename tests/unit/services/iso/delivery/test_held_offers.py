@@ -2,9 +2,11 @@
 
 import asyncio
 import copy
+from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
+from sqlalchemy import insert
 
 from localnet.waiting import wait_until_async
 from tallystick.common.background_tasks import cancel_and_wait
@@ -176,6 +178,29 @@ async def test_receiver_that_holds_nothing_is_polled_at_growing_intervals(banks,
     assert len(times_s) < 35
 
 
+async def test_hold_ends_before_the_first_hedge_however_often_it_is_woken(banks, monkeypatch):
+    async def wake_early(_, timeout_s):
+        pauses_s.append(min(timeout_s, 0.125))
+        assert sum(pauses_s) < peer_client.HEDGE_DELAYS_S[0]
+
+    payment, pauses_s = Payment(banks), []
+    clock = SimpleNamespace(monotonic=lambda: sum(pauses_s), time_ns=receiver.time.time_ns)
+    monkeypatch.setattr(receiver, "time", clock)
+    monkeypatch.setattr(offer_sender, "unix_ms", lambda: payment.ledger.now_ms)
+    monkeypatch.setattr(Watch, "wait", wake_early)
+    assert await payment.offer() == AWAITS_ANSWER
+    assert sum(pauses_s) == peer_client.HOLD_S
+
+
+async def test_only_offers_get_more_connections_than_three_instances_hold(banks):
+    offer_limit, ordinary_limit = (
+        sender.client._get_session(is_hedge=False).connector.limit_per_host
+        for sender in (banks[0].offer_sender, banks[0].sender)
+    )
+    assert offer_limit > 3 * receiver.HELD_REQUESTS_MAX
+    assert ordinary_limit <= receiver.CONCURRENT_ENVELOPES_MAX
+
+
 async def test_held_request_does_not_postpone_the_hedge(banks, envelopes, monkeypatch):
     monkeypatch.setattr(peer_client, "HOLD_S", NEVER_S)
     _, task = await hold(payment := Payment(banks))
@@ -219,3 +244,13 @@ async def test_empty_block_rejects_an_expired_offer(banks, monkeypatch, obstacle
     await birch.index()
     assert await wait_until_async(lambda: fetch_statuses(birch)) == ["RJCT AB03"]
     await cancel_and_wait(task)
+
+
+async def test_snapshot_shows_a_gap_that_opens_without_a_new_block(banks):
+    await banks[1].index()
+    books = banks[1].books
+    gap = {"first": 1, "last": 1, "begin_ms": 0, "end_ms": 1, "governance": b""}
+    before = await books.run_query(lambda snapshot: snapshot)
+    await books.database.write(lambda db: db.execute(insert(before.tables.gaps), gap).rowcount)
+    after = await books.run_query(lambda snapshot: snapshot)
+    assert (after.as_of, len(before.gaps), len(after.gaps)) == (before.as_of, 0, 1)
