@@ -243,7 +243,7 @@ class ScreeningHits:
         return _group_alerts_by_hit(await self._request(f"/v1/cases/{case:d}", _Case))
 
     async def clear(self, hit: ScreeningHit, reason: str) -> None:
-        """Record that a hit is a false positive, so that the party's payments proceed.
+        """Record that a hit is a false positive, so that it no longer stops payments.
 
         Incoming payments that it holds back are released. Other amounts that are already blocked
         stay blocked until they are released on the ledger.
