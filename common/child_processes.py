@@ -8,7 +8,7 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from multiprocessing import forkserver, parent_process, resource_tracker
 from multiprocessing.context import ForkServerContext, SpawnContext, SpawnProcess
@@ -57,6 +57,21 @@ def fork_server_context(modules: Iterable[str]) -> ForkServerContext:
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
     return context
+
+
+def succeeds_in_fork(function: Callable[[], object]) -> bool:
+    """Return whether `function` returns in a fork of this process, which must have one thread."""
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, _GROUP_SIGNALS)  # a fork's hooks would lose one
+    if (pid := os.fork()) == 0:
+        exit_code = 1
+        try:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+            function()
+            exit_code = 0
+        finally:
+            os._exit(exit_code)
+    signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+    return os.waitpid(pid, 0)[1] == 0
 
 
 def follow_parent() -> None:

@@ -40,7 +40,7 @@ PRELOADED_MODULES = (
 """A command's own modules are imported when it is first used."""
 LAZY_MODULES = {
     "bank check": ("tallystick.deploy.bank.checks",),
-    "bank run": ("tallystick.deploy.bank.foreground",),
+    "bank run": ("tallystick.deploy.bank.foreground", "tallystick.deploy.bank.upgrade_check"),
     "bank setup": ("tallystick.cli.bank.setup_command", "alembic.command"),
     "books follow": (
         "tallystick.services.books.app.processes",

@@ -2,13 +2,11 @@
 
 import os
 from collections.abc import Callable
-from concurrent.futures import ProcessPoolExecutor
 from contextlib import AbstractContextManager
 from functools import partial
-from multiprocessing import get_context
 from pathlib import Path
 
-from tallystick.common.child_processes import follow_parent
+from tallystick.common.child_processes import succeeds_in_fork
 from tallystick.deploy.bank.instances import DRAIN_DELAY_S, select_instance
 from tallystick.deploy.bank.restore_record import require_new_tokens
 from tallystick.deploy.bank.restored_observer import prepare_observer
@@ -30,8 +28,9 @@ def run_bank(
     with_node: bool,
 ) -> int:
     """Run one of the bank's instances, by default this machine's, and return the exit code."""
-    with ProcessPoolExecutor(1, get_context("fork"), follow_parent) as child:
-        child.submit(_check_upgrade, folder).result()
+    # The fork keeps the database code out of this process, which runs for months.
+    if not succeeds_in_fork(partial(_check_upgrade, folder)):
+        _check_upgrade(folder)
     require_new_tokens(folder)
     if instance := select_instance(folder, instance_name):
         os.environ.setdefault(DRAIN_DELAY_VARIABLE, str(DRAIN_DELAY_S))
@@ -50,7 +49,6 @@ def run_bank(
 
 
 def _check_upgrade(folder: Path) -> None:
-    """Run in a child process, so that the supervisor does not keep the database code in memory."""
     from tallystick.deploy.bank.upgrade_check import require_confirmed_bank
 
     require_confirmed_bank(folder)

@@ -99,8 +99,9 @@ async def open_setup(
     bank = party.read_descriptor().participant
     if not bank or not path_exists(folder.books_config):
         raise OperationalError(
-            f"{party.name} has no books service. Only a bank with a validator or an observer, or on "
-            "a confidential network, can be set up. A founder first runs `tallystick network launch`"
+            f"{party.name} has no books service ({folder.books_config}). Only a bank with a "
+            "validator or an observer, or on a confidential network, can be set up. A founder first "
+            "runs `tallystick network launch`"
         )
     with (folder.path / "party.json").open("rb") as lock:
         try:

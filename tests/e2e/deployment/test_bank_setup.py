@@ -709,6 +709,8 @@ def test_bank_with_an_observer_is_restored_without_its_removed_people(
 
     shutil.copytree(backup["folder"], copy := tmp_path / "copy")
     assert "was restored from a backup" in run("bank", "run", copy, code=1).output
+    (copy / "books/books.toml").write_text("bogus = 1\n")
+    assert "bogus" in run("bank", "run", copy, code=1).output
     restore = "bank", "restore", beta.folder, "--from", Path(backup["books"]).parent, "--yes"
     for is_first in (True, False):
         output = run(*restore, code=3).output

@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import sys
 from concurrent.futures import ProcessPoolExecutor
 from types import SimpleNamespace
 
@@ -41,3 +42,27 @@ def test_spawned_worker_ignores_current_folder(marker):
         assert pool.submit(abs, -3).result() == 3
     assert not marker.exists()
     assert "PYTHONSAFEPATH" not in os.environ
+
+
+FORKS = """
+import os, signal, sys
+from tallystick.common.child_processes import succeeds_in_fork
+
+for function in (lambda: __import__("wave"), lambda: 1 / 0, sys.exit):
+    print(succeeds_in_fork(function), flush=True)
+print("wave" in sys.modules)
+os.register_at_fork(after_in_parent=lambda: os.kill(os.getpid(), signal.SIGINT))
+signal.signal(signal.SIGINT, signal.default_int_handler)
+try:
+    succeeds_in_fork(dict)
+except KeyboardInterrupt:
+    print("interrupted")
+"""
+
+
+def test_fork_reports_failure_keeps_its_imports_and_loses_no_interrupt():
+    result = subprocess.run(
+        [sys.executable, "-c", FORKS], capture_output=True, text=True, check=True
+    )
+    assert result.stdout.split() == ["True", "False", "False", "False", "interrupted"]
+    assert not result.stderr
