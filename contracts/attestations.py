@@ -9,6 +9,7 @@ attestations are deleted by `tallystick.contracts.holds.expire_entries`.
 """
 
 from collections.abc import Callable
+from functools import lru_cache
 
 from tallystick.common.errors import require_present
 from tallystick.contracts import outcomes
@@ -85,6 +86,7 @@ def _get_service_assessment(
     return NOT_ASSESSED if record is None else decode_assessment(record.subject, record.value)
 
 
+@lru_cache(maxsize=1_024)  # each limit row of a payment decodes its assessment
 def decode_assessment(subject: int, value: int) -> Assessment:
     if subject == Subject.SCORE:
         return Assessment(score=value)

@@ -9,6 +9,8 @@ The roles' permissions are enforced in `tallystick.contracts.governance`,
 `tallystick.contracts.membership` and `tallystick.contracts.upgrade`.
 """
 
+from functools import lru_cache
+
 from tallystick.common.errors import require_present
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, Account, WorkingSet, decode_record
@@ -24,6 +26,7 @@ from tallystick.network.proofs.governance_records import (
     ROLE,
     SETTLEMENT_ACCOUNT,
     GovernorActivityRecord,
+    RoleRecord,
     required_limits_endorser,
     role_key,
 )
@@ -33,9 +36,14 @@ from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import NO_ACCOUNT
 
 
+@lru_cache(maxsize=256)  # every assessed payment reads the same few roles several times
+def _decode_role(value: bytes | None) -> RoleRecord | None:
+    return decode_record(ROLE, value)
+
+
 def get_role_holder(working_set: WorkingSet, role: str) -> bytes | None:
     """Return the id of the account that currently holds `role`, or None if it is unassigned."""
-    record = decode_record(ROLE, working_set.record(role_key(role)))
+    record = _decode_role(working_set.record(role_key(role)))
     if record is not None:
         return None if record.holder == NO_ACCOUNT else record.holder
     if role == GOVERNOR:
@@ -46,7 +54,7 @@ def get_role_holder(working_set: WorkingSet, role: str) -> bytes | None:
 
 
 def get_bank_role_holder(working_set: WorkingSet, bank: int, role: str) -> bytes | None:
-    record = decode_record(ROLE, working_set.record(bank_role_key(bank, role)))
+    record = _decode_role(working_set.record(bank_role_key(bank, role)))
     return None if record is None or record.holder == NO_ACCOUNT else record.holder
 
 
@@ -73,7 +81,7 @@ def get_limit_author(working_set: WorkingSet, bank: int | None) -> bytes | None:
     None. See `required_limits_endorser`.
     """
     role, outgoing = (
-        decode_record(ROLE, working_set.record(scoped_role_key(bank, role_name)))
+        _decode_role(working_set.record(scoped_role_key(bank, role_name)))
         for role_name in (LIMIT_AUTHOR, OUTGOING_AUTHOR)
     )
     return required_limits_endorser(role, outgoing, working_set.time_ms)

@@ -267,7 +267,7 @@ class Assessment(NamedTuple):
     @classmethod
     def from_value(cls, value: int) -> "Assessment":
         """Decode an `Attest.value`. Every value is valid."""
-        score, hit, hold = (value >> shift & 0xFFFF for shift in (0, 16, 32))
+        score, hit, hold = value & 0xFFFF, value >> 16 & 0xFFFF, value >> 32 & 0xFFFF
         return cls(
             score - 1 if score else None, hit > 1 if hit else None, hold > 1 if hold else None
         )

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from hashlib import sha256
 from typing import Final
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.contracts.aml.measures import MEASURES
 from tallystick.contracts.blocked_amounts import BLOCKABLE
 from tallystick.contracts.customers import LATE_LINK
@@ -51,6 +52,11 @@ RECORD_BYTES_MAX: Final = 2_048
 """Size of the largest controls record that is cached."""
 ENTRY_BYTES: Final = 200
 """Memory that a cached record takes in addition to its value."""
+
+ATTESTATIONS_CACHED_MAX: Final = 8_192
+"""Number of the latest attestations that are cached, in about 3 MB. A payment reads its attestation
+a few blocks later, once for each limit row that needs it.
+"""
 
 LOOKUPS_CACHED_MAX: Final = 256
 """Maximum number of remembered lookups of other records. Every block repeats about a dozen, most of
@@ -97,6 +103,7 @@ class Records:
     """Cached read access to the certified state records of one ledger."""
 
     __slots__ = (
+        "_attestations",
         "_filter",
         "_get_row",
         "_lookups",
@@ -116,6 +123,7 @@ class Records:
         self._recent: dict[bytes, bytes] = {}
         """Recently written controls records, oldest first."""
         self._recent_bytes = 0
+        self._attestations = BoundedCache[bytes, bytes](limit=ATTESTATIONS_CACHED_MAX)
         self._lookups: dict[bytes, bytes | None] = {}
         """Results of recent lookups that no block has changed since. None means no record."""
         self._filter = KeyFilter()
@@ -125,7 +133,7 @@ class Records:
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value stored under `key`, or None if there is none."""
-        value = self._recent.get(key) or self.cached.get(key)
+        value = self._recent.get(key) or self.cached.get(key) or self._attestations.get(key)
         if value is not None:
             return value
         if key.startswith(_FILTERED_PREFIXES) and not self._filter.may_contain(key):
@@ -161,6 +169,9 @@ class Records:
                     self._recent_bytes += ENTRY_BYTES + len(value)
             elif value is None:
                 self.cached.pop(key, None)
+                self._attestations.pop(key, None)
+            elif key.startswith(ATTESTED):
+                self._attestations.put(key, value)
             elif not key.startswith(_UNCACHED_PREFIXES):
                 self.cached[key] = value
         if self._recent_bytes > RECENT_BYTES_MAX:

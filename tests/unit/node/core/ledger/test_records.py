@@ -4,6 +4,7 @@ from hashlib import sha256
 
 import pytest
 
+from tallystick.network.proofs.hold_records import attestation_key
 from tallystick.network.proofs.state_map import StateMap
 from tallystick.node.core.ledger import records as module
 from tallystick.node.core.ledger import schema
@@ -64,3 +65,24 @@ def test_repeated_lookup_reads_once_and_sees_updates() -> None:
         records.get(b"absent/%d" % number)
     assert records.get(key) == b"third"
     assert len(reads) == 4
+
+
+def test_latest_attestations_need_no_disk_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "ATTESTATIONS_CACHED_MAX", 3)
+    values = {attestation_key(b"service", b"%d" % index): b"v%d" % index for index in range(5)}
+    reads, state_map = [], StateMap()
+    state_map.load((sha256(key).digest(), bytes(32)) for key in values)
+
+    def read_row(key: bytes) -> bytes:
+        reads.append(key.removeprefix(schema.RECORD))
+        return values[reads[-1]]
+
+    records = Records(read_row, state_map)
+    records.update(values)
+    assert {key: records.get(key) for key in values} == values
+    assert reads == list(values)[:2]
+
+    *_, replaced, deleted = values
+    state_map.commit(state_map.create_layer(None, {sha256(deleted).digest(): None}))
+    records.update({replaced: b"new", deleted: None})
+    assert (records.get(replaced), records.get(deleted)) == (b"new", None)
