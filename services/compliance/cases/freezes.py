@@ -49,10 +49,15 @@ def freeze_reference(hit_id: bytes) -> bytes:
 
 def find_role_holder(snapshot: ReadSnapshot, bank: int, role: str) -> bytes | None:
     """Return the account that currently holds one of a bank's roles."""
-    roles = snapshot.tables.controls.bank_roles.c
-    query = select(roles.holder).filter_by(bank=bank, role=role).order_by(roles.position.desc())
-    holder: bytes | None = snapshot.connection.scalar(query.limit(1))
+    query = _select_role_holder(snapshot.tables.controls.bank_roles, bank, role)
+    holder: bytes | None = snapshot.connection.scalar(query)
     return holder
+
+
+@lru_cache(maxsize=16)
+def _select_role_holder(roles: Table, bank: int, role: str) -> Select[Any]:
+    query = select(roles.c.holder).filter_by(bank=bank, role=role)
+    return query.order_by(roles.c.position.desc()).limit(1)
 
 
 def list_accounts_to_freeze(
@@ -123,9 +128,13 @@ def read_credit_freezes(snapshot: ReadSnapshot, bank: int) -> dict[bytes, int]:
 
 def list_due_freezes(connection: Connection, vault: Vault, bank: int) -> list[Hit]:
     """Return the bank's hits whose freeze must still be applied or lifted on the ledger."""
-    query = select(HITS.c.id).where(has_bank(bank), IS_DUE)
-    ids = connection.scalars(query).all()
+    ids = connection.scalars(_select_due_freezes(bank)).all()
     return load_hits(connection, vault, bank, ids) if ids else []
+
+
+@lru_cache(maxsize=16)
+def _select_due_freezes(bank: int) -> Select[Any]:
+    return select(HITS.c.id).where(has_bank(bank), IS_DUE)
 
 
 @contextmanager

@@ -11,7 +11,7 @@ from functools import lru_cache
 from itertools import product
 from typing import Any, Final, NamedTuple
 
-from sqlalchemy import Row, Select, func, or_, select
+from sqlalchemy import Row, Select, bindparam, func, or_, select
 
 from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.wire.transactions import Instruction
@@ -70,33 +70,19 @@ def list_pending_payments(
     snapshot: ReadSnapshot, bank: int, after_position: int, limit: int | None
 ) -> list[BankPayment]:
     """Return the bank's pending payments that began after a position, oldest first."""
-    waits = snapshot.tables.waits.c
-    query = select_pending_legs(snapshot.tables, bank).where(waits.position > after_position)
-    digests = query.with_only_columns(waits.digest, waits.position).distinct()
-    rows = snapshot.connection.execute(digests.order_by(waits.position).limit(limit))
-    return load_pending_payments(snapshot, bank, [row.digest for row in rows])
+    query = _select_pending_digests(snapshot.tables, bank, limit)
+    digests = snapshot.connection.scalars(query, {"after": after_position}).all()
+    return load_pending_payments(snapshot, bank, digests)
 
 
 def load_pending_payments(
     snapshot: ReadSnapshot, bank: int, digests: Sequence[bytes]
 ) -> list[BankPayment]:
     """Return those of these payments that are the bank's and still pending, oldest first."""
-    tables = snapshot.tables
-    waits = tables.waits.c
-    payments = tables.payments.c
-    payees = tables.accounts.alias("payees")
-    query = (
-        select_pending_legs(snapshot.tables, bank)
-        .add_columns(payments.id, payments.kind, tables.assets.c.code)
-        .add_columns(payees.c.account.label("payee_account"))
-        .join(tables.payments, (payments.position == waits.position) & (payments.leg == waits.leg))
-        .join(payees, payees.c.number == waits.payee)
-        .join(tables.assets, tables.assets.c.number == waits.asset)
-        .order_by(waits.leg)
-    )
+    query = _select_payment_legs(snapshot.tables, bank)
     rows_by_position: dict[int, list[Row[Any]]] = defaultdict(list)
     for batch in batched(digests):
-        for row in snapshot.connection.execute(query.where(waits.digest.in_(batch))):
+        for row in snapshot.connection.execute(query, {"digests": batch}):
             rows_by_position[row.position].append(row)
     return [_build_payment(rows) for _, rows in sorted(rows_by_position.items())]
 
@@ -118,13 +104,11 @@ def find_pending_hits(
     A cleared hit is left out for payments that began after it was cleared. `digests` selects
     payments.
     """
-    waits = snapshot.tables.waits.c
-    direct_query, *account_queries = _build_hit_queries(snapshot.tables, bank)
+    direct_query, *account_queries = _build_hit_queries(snapshot.tables, bank, digests is not None)
     hits: dict[bytes, dict[bytes, HitState]] = defaultdict(dict)
-    batches = [None] if digests is None else list(batched(digests))
+    batches = [{}] if digests is None else [{"digests": batch} for batch in batched(digests)]
     for query, batch in product((direct_query, *account_queries), batches):
-        statement = query if batch is None else query.where(waits.digest.in_(batch))
-        for row in snapshot.connection.execute(statement).all():
+        for row in snapshot.connection.execute(query, batch).all():
             if (
                 query is direct_query
                 or row.state != "cleared"
@@ -189,7 +173,31 @@ def select_pending_legs(tables: Tables, bank: int) -> Select[Any]:
 
 
 @lru_cache(maxsize=16)
-def _build_hit_queries(tables: Tables, bank: int) -> tuple[Select[Any], ...]:
+def _select_pending_digests(tables: Tables, bank: int, limit: int | None) -> Select[Any]:
+    waits = tables.waits.c
+    query = select_pending_legs(tables, bank).where(waits.position > bindparam("after"))
+    digests = query.with_only_columns(waits.digest, waits.position).distinct()
+    return digests.order_by(waits.position).limit(limit)
+
+
+@lru_cache(maxsize=16)
+def _select_payment_legs(tables: Tables, bank: int) -> Select[Any]:
+    waits, payments = tables.waits.c, tables.payments.c
+    payees = tables.accounts.alias("payees")
+    return (
+        select_pending_legs(tables, bank)
+        .add_columns(payments.id, payments.kind, tables.assets.c.code)
+        .add_columns(payees.c.account.label("payee_account"))
+        .join(tables.payments, (payments.position == waits.position) & (payments.leg == waits.leg))
+        .join(payees, payees.c.number == waits.payee)
+        .join(tables.assets, tables.assets.c.number == waits.asset)
+        .where(waits.digest.in_(bindparam("digests", expanding=True)))
+        .order_by(waits.leg)
+    )
+
+
+@lru_cache(maxsize=32)
+def _build_hit_queries(tables: Tables, bank: int, by_digest: bool) -> tuple[Select[Any], ...]:
     """Return the queries for hits on the payment, its payer and its payee. Every page of a reviewer
     runs them, and building them takes longer than that.
     """
@@ -211,6 +219,9 @@ def _build_hit_queries(tables: Tables, bank: int) -> tuple[Select[Any], ...]:
         .where(func.coalesce(HITS.c.state, "") != "")
         for party in (waits.payer, waits.payee)
     ]
+    if by_digest:
+        has_digest = waits.digest.in_(bindparam("digests", expanding=True))
+        queries = [query.where(has_digest) for query in queries]
     columns = waits.digest, waits.position, HITS.c.id, HITS.c.state, HITS.c.decided_ms
     return tuple(query.with_only_columns(*columns) for query in queries)
 

@@ -4,12 +4,15 @@ Only this package writes `STOPPED` and `BLOCKED`.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from sqlalchemy import (
     ColumnElement,
     Connection,
+    Executable,
     Select,
+    Table,
     bindparam,
     case,
     column,
@@ -99,12 +102,25 @@ def add_payment(connection: Connection, payment: StoppedPayment) -> None:
     announce(connection, Topic.RECORDS)
 
 
-def load_payments(
-    connection: Connection, *conditions: ColumnElement[bool], limit: int | None = None
-) -> list[StoppedPayment]:
+def load_payments(connection: Connection, *conditions: ColumnElement[bool]) -> list[StoppedPayment]:
     """Return the payments that meet all conditions. Those that are due first come first."""
-    query = _SELECT.where(*conditions).order_by(STOPPED.c.due_ms).limit(limit)
+    query = _SELECT.where(*conditions).order_by(STOPPED.c.due_ms)
     return list(map(StoppedPayment._make, connection.execute(query)))
+
+
+def load_due_payments(
+    connection: Connection, waits: Table, bank: int, now_ms: int, limit: int
+) -> list[StoppedPayment]:
+    """Return the bank's due payments that are not pending in `waits`, the longest due first."""
+    rows = connection.execute(_select_due(waits, limit), {"bank": bank, "now_ms": now_ms})
+    return list(map(StoppedPayment._make, rows))
+
+
+@lru_cache(maxsize=2)
+def _select_due(waits: Table, limit: int) -> Executable:
+    is_pending = select(waits.c.digest).filter_by(digest=STOPPED.c.digest, ended=None).exists()
+    is_due = STOPPED.c.due_ms <= bindparam("now_ms"), STOPPED.c.bank == bindparam("bank")
+    return _SELECT.where(*is_due, ~is_pending).order_by(STOPPED.c.due_ms).limit(limit)
 
 
 def load_by_digest(

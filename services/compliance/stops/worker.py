@@ -5,9 +5,10 @@ It runs in the fraud service. Each step follows from `decisions`, so any step ca
 
 from collections.abc import Awaitable, Callable, Container, Sequence
 from dataclasses import replace
-from typing import Final, TypeAlias
+from functools import lru_cache
+from typing import Any, Final, TypeAlias
 
-from sqlalchemy import Connection, select, update
+from sqlalchemy import Connection, Select, Table, bindparam, select, update
 
 from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
 from tallystick.network.wire.reason_codes import RejectReason
@@ -73,14 +74,9 @@ class StopWorker:
     def _find_changed_blocks(self, snapshot: ReadSnapshot) -> tuple[set[bytes], int]:
         if self._position is None or snapshot.last_position <= self._position:
             return set(), snapshot.last_position
-        blocks = snapshot.tables.controls.restrictions.c
-        is_stopped = select(STOPPED.c.digest).filter_by(digest=blocks.reference).exists()
-        is_by_reviewer = blocks.kind.in_((NUMBER_BY_KIND[Restrict], NUMBER_BY_KIND[Seize]))
-        query = select(blocks.reference).where(
-            blocks.position.between(self._position + 1, snapshot.last_position),
-            is_stopped | ((blocks.reference == OVERFLOW_REFERENCE) & is_by_reviewer),
-        )
-        return set(snapshot.connection.scalars(query)), snapshot.last_position
+        query = _select_changed_blocks(snapshot.tables.controls.restrictions)
+        span = {"first": self._position + 1, "last": snapshot.last_position}
+        return set(snapshot.connection.scalars(query, span)), snapshot.last_position
 
     async def advance_payments(self, bank: int) -> bool:
         """Do the next step for a batch of payments, and return whether more are due."""
@@ -94,10 +90,9 @@ class StopWorker:
 
     def _read_due_stops(self, snapshot: ReadSnapshot, bank: int) -> tuple[list[Stop], bool]:
         """Also return whether a return that a restore has lost can still reach the ledger."""
-        waits = snapshot.tables.waits.c
-        is_pending = select(waits.digest).filter_by(digest=STOPPED.c.digest, ended=None).exists()
-        is_due = STOPPED.c.due_ms <= self._clock_ms(), STOPPED.c.bank == bank, ~is_pending
-        if not (payments := store.load_payments(snapshot.connection, *is_due, limit=BATCH_SIZE)):
+        waits, now_ms = snapshot.tables.waits, self._clock_ms()
+        payments = store.load_due_payments(snapshot.connection, waits, bank, now_ms, BATCH_SIZE)
+        if not payments:
             return [], False
         reader = StopReader(replace(snapshot, vault=self._vault), bank, self._signatures)
         until_ms = reader.restored_ms + snapshot.genesis.parameters.max_validity_ms
@@ -139,6 +134,17 @@ class StopWorker:
                 is_payment = STOPPED.c.digest == stop.payment.digest
                 sent_blocks = STOPPED.c.sent_blocks - 1
                 store.update_payments(connection, is_payment, is_latest, sent_blocks=sent_blocks)
+
+
+@lru_cache(maxsize=2)
+def _select_changed_blocks(restrictions: Table) -> Select[Any]:
+    blocks = restrictions.c
+    is_stopped = select(STOPPED.c.digest).filter_by(digest=blocks.reference).exists()
+    is_by_reviewer = blocks.kind.in_((NUMBER_BY_KIND[Restrict], NUMBER_BY_KIND[Seize]))
+    return select(blocks.reference).where(
+        blocks.position.between(bindparam("first"), bindparam("last")),
+        is_stopped | ((blocks.reference == OVERFLOW_REFERENCE) & is_by_reviewer),
+    )
 
 
 def _plan_update(stop: Stop, draft: Restrict | None, now_ms: int) -> dict[str, object]:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
-from sqlalchemy import CompoundSelect, Table, select, union
+from sqlalchemy import CompoundSelect, Select, Table, bindparam, select, union
 
 from tallystick.services.compliance.cases.pending_payments import find_pending_hits
 from tallystick.services.compliance.screening.hits import has_bank
@@ -55,23 +55,32 @@ class HitSearch(NamedTuple):
 
 def search_pending_hits(snapshot: ReadSnapshot, bank: int, previous: HitSearch | None) -> HitSearch:
     """Find the bank's pending payments with hits, among those that can have changed."""
-    connection, waits = snapshot.connection, snapshot.tables.waits.c
+    connection = snapshot.connection
     position = snapshot.last_position
     accounts = set(connection.scalars(_select_accounts(snapshot.tables.controls.customers, bank)))
     if previous is None or accounts - previous.accounts:
         return HitSearch(list(find_pending_hits(snapshot, bank)), position, accounts)
-    pending = select(waits.digest, waits.position).filter_by(ended=None).order_by(waits.position)
-    patrol = pending.where(waits.position > previous.patrol_position).limit(PATROL_SIZE)
-    patrolled = connection.execute(patrol).all()
+    pending, patrol, stopped = _select_candidates(snapshot.tables.waits, PATROL_SIZE)
+    patrolled = connection.execute(patrol, {"after": previous.patrol_position}).all()
     candidates = {*previous.digests, *(row.digest for row in patrolled)}
-    candidates.update(connection.scalars(pending.where(waits.position > previous.position)))
-    # A new hit or a decision makes a stopped payment due, and it stays due while it is pending.
-    is_pending = select(waits.digest).filter_by(digest=STOPPED.c.digest, ended=None).exists()
-    stopped = select(STOPPED.c.digest).where(STOPPED.c.due_ms >= 0, is_pending)
+    candidates.update(connection.scalars(pending, {"after": previous.position}))
     candidates.update(connection.scalars(stopped))
     digests = list(find_pending_hits(snapshot, bank, candidates))
     patrol_position = patrolled[-1].position if len(patrolled) == PATROL_SIZE else -1
     return HitSearch(digests, position, accounts, patrol_position)
+
+
+@lru_cache(maxsize=2)
+def _select_candidates(waits: Table, patrol_size: int) -> tuple[Select[Any], ...]:
+    """Build the queries for the pending payments after a position, the first few of those, and the
+    stopped ones.
+    """
+    pending = select(waits.c.digest, waits.c.position).filter_by(ended=None)
+    pending = pending.where(waits.c.position > bindparam("after")).order_by(waits.c.position)
+    # A new hit or a decision makes a stopped payment due, and it stays due while it is pending.
+    is_pending = select(waits.c.digest).filter_by(digest=STOPPED.c.digest, ended=None).exists()
+    stopped = select(STOPPED.c.digest).where(STOPPED.c.due_ms >= 0, is_pending)
+    return pending, pending.limit(patrol_size), stopped
 
 
 @lru_cache(maxsize=16)
