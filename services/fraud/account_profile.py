@@ -117,7 +117,7 @@ class AccountActivity(Struct, array_like=True, gc=False):
         """Return the totals for the last 24 hours."""
         current_hour = time_ms // HOUR_MS
         return _sum_buckets(
-            bucket for hour, bucket in self.hours.items() if hour > current_hour - HOURS
+            [bucket for hour, bucket in self.hours.items() if hour > current_hour - HOURS]
         )
 
     def baseline_month_totals(self, time_ms: int) -> Bucket:
@@ -126,13 +126,15 @@ class AccountActivity(Struct, array_like=True, gc=False):
         """
         today = time_ms // DAY_MS
         return _sum_buckets(
-            bucket for day, bucket in self.days.items() if today - DAYS < day < today
+            [bucket for day, bucket in self.days.items() if today - DAYS < day < today]
         )
 
     def last_week_totals(self, time_ms: int) -> Bucket:
         """Return the totals for today and the seven days before it."""
         today = time_ms // DAY_MS
-        return _sum_buckets(bucket for day, bucket in self.days.items() if day > today - WEEK_DAYS)
+        return _sum_buckets(
+            [bucket for day, bucket in self.days.items() if day > today - WEEK_DAYS]
+        )
 
     def totals_paid_to(self, payee: bytes, time_ms: int, days: int) -> PairTotals:
         """Return the totals paid to a payee on the last `days` days, including today."""

@@ -306,26 +306,26 @@ class PaymentHistory:
         """Return the length of the account's idle period that ends now or, if it is longer, of the
         one recorded in the last week.
         """
-        last_ms = self._last_activity_ms(account, payment)
-        idle_ms = 0 if last_ms is None else payment.time_ms - last_ms
-        activity = self._activities.get(_activity_key(account, payment))
-        if isinstance(activity, AccountActivity) and activity.woke_ms > payment.time_ms - WEEK_MS:
-            return max(idle_ms, activity.idle_ms)
-        return idle_ms
+        entry = self._activities.get(_activity_key(account, payment))
+        if not isinstance(entry, AccountActivity):
+            return 0 if entry is None else payment.time_ms - entry
+        idle_ms = payment.time_ms - entry.last_ms
+        return max(idle_ms, entry.idle_ms) if entry.woke_ms > payment.time_ms - WEEK_MS else idle_ms
 
     def _touch_account(self, account: bytes, payment: ObservedPayment) -> AccountActivity:
         """Mark an account as active and changed, and return its possibly new history."""
-        activity = self.activity(account, payment)
-        if activity is None:
-            activity = AccountActivity(first_ms=payment.time_ms, last_ms=payment.time_ms)
-        last_ms = self._last_activity_ms(account, payment)
+        key = _activity_key(account, payment)
+        activity = self._activities.get(key)
+        last_ms = activity.last_ms if isinstance(activity, AccountActivity) else activity
         idle_ms = 0 if last_ms is None else payment.time_ms - last_ms
+        if not isinstance(activity, AccountActivity) or idle_ms > HISTORY_EXPIRY_MS:
+            activity = AccountActivity(first_ms=payment.time_ms, last_ms=payment.time_ms)
         # Keep an idle period for a week after it ends, unless a longer one replaces it.
         if idle_ms > activity.idle_ms or activity.woke_ms <= payment.time_ms - WEEK_MS:
             activity.idle_ms = idle_ms
             activity.woke_ms = payment.time_ms
         activity.last_ms = payment.time_ms
-        self._activities[_activity_key(account, payment)] = activity
+        self._activities[key] = activity
         return activity
 
 
@@ -393,44 +393,53 @@ def _compute_features(
     day_totals = payer_activity.last_day_totals(now_ms)
     month_totals = payer_activity.baseline_month_totals(now_ms)
     payee_totals = payee_activity.last_day_totals(now_ms)
-    sent_last_day = [sent for sent in payer_activity.sent if sent.time_ms > now_ms - DAY_MS]
-    sent_last_hour = [sent for sent in sent_last_day if sent.time_ms > now_ms - HOUR_MS]
+    hour_ago, day_ago = now_ms - HOUR_MS, now_ms - DAY_MS
+    sent_hour = new_payees_hour = just_below_day = same_amount_day = 0
+    for sent in payer_activity.sent:
+        if sent.time_ms > hour_ago:
+            sent_hour += 1
+            if sent.is_new_payee:
+                new_payees_hour += 1
+        if sent.time_ms > day_ago:
+            if sent.is_just_below:
+                just_below_day += 1
+            if sent.amount_minor == amount:
+                same_amount_day += 1
     first_paid_ms, _ = payer_activity.payees.get(payment.payee, (None, None))
     _, last_repaid_ms = payer_activity.payers.get(payment.payee, (None, None))
     last_received_ms = payer_activity.last_received_ms
     last_sent_ms = payer_activity.last_sent_ms
     known_days = min(DAYS - 1, _days_between(payer_activity.first_ms, now_ms)) if payer else 0
     return Features(
-        sent_hour=len(sent_last_hour),
+        sent_hour=sent_hour,
         sent_day=day_totals.sent,
         sent_usual=month_totals.sent * 100 // known_days if known_days else 0,
         refused_day=day_totals.refused,
-        payees_day=count_active_counterparties(payer_activity.payees, now_ms - DAY_MS),
-        new_payees_hour=sum(sent.is_new_payee for sent in sent_last_hour),
+        payees_day=count_active_counterparties(payer_activity.payees, day_ago),
+        new_payees_hour=new_payees_hour,
         new_payees_day=count_new_counterparties(
-            payer_activity.payees, now_ms - DAY_MS, payer_activity.first_ms
+            payer_activity.payees, day_ago, payer_activity.first_ms
         ),
         new_payees_month=month_totals.new_payees,
         payee_known_days=UNKNOWN if first_paid_ms is None else _days_between(first_paid_ms, now_ms),
         amount_of_usual=_capped_percent(amount * month_totals.moved, month_totals.out_minor),
         amount_of_greatest=_capped_percent(amount, month_totals.greatest_minor),
         amount_of_limit=_capped_percent(amount, payment.limit_minor),
-        just_below_day=sum(sent.is_just_below for sent in sent_last_day)
-        + _is_just_below_limit(payment),
-        same_amount_day=sum(sent.amount_minor == amount for sent in sent_last_day),
+        just_below_day=just_below_day + _is_just_below_limit(payment),
+        same_amount_day=same_amount_day,
         passed_on=_capped_percent(day_totals.out_minor + amount, day_totals.in_minor),
         minutes_since_got=(now_ms - last_received_ms) // 60_000 if last_received_ms else UNKNOWN,
-        payers_day=count_active_counterparties(payer_activity.payers, now_ms - DAY_MS),
+        payers_day=count_active_counterparties(payer_activity.payers, day_ago),
         payer_days=_days_between(payer_activity.first_ms, now_ms) if payer else UNKNOWN,
         silent_days=_days_between(last_sent_ms, now_ms) if last_sent_ms else UNKNOWN,
-        payee_payers_day=count_active_counterparties(payee_activity.payers, now_ms - DAY_MS),
+        payee_payers_day=count_active_counterparties(payee_activity.payers, day_ago),
         payee_new_payers_day=count_new_counterparties(
-            payee_activity.payers, now_ms - DAY_MS, payee_activity.first_ms
+            payee_activity.payers, day_ago, payee_activity.first_ms
         ),
-        payee_payees_day=count_active_counterparties(payee_activity.payees, now_ms - DAY_MS),
+        payee_payees_day=count_active_counterparties(payee_activity.payees, day_ago),
         payee_passed_on=_capped_percent(payee_totals.out_minor, payee_totals.in_minor),
         payee_days=_days_between(payee_activity.first_ms, now_ms) if payee else UNKNOWN,
-        comes_back=int(last_repaid_ms is not None and last_repaid_ms > now_ms - DAY_MS),
+        comes_back=int(last_repaid_ms is not None and last_repaid_ms > day_ago),
         payer_kind=int(payment.payer_kind),
         payee_kind=int(payment.payee_kind),
         out_day_of_threshold=_capped_percent(
@@ -469,10 +478,13 @@ def _compute_weekly_features(
 
     # The times of the payments just below the threshold, including this one.
     near_min = (threshold * NEAR_THRESHOLD_PERCENT + 99) // 100  # rounded up
-    near_range = range(near_min, threshold)
-    sent_near_ms = [sent.time_ms for sent in payer.sent if sent.amount_minor in near_range]
-    received_near_ms = [time_ms for time_ms, minor in payee.received if minor in near_range]
-    if amount in near_range:
+    sent_near_ms = [
+        sent.time_ms for sent in payer.sent if near_min <= sent.amount_minor < threshold
+    ]
+    received_near_ms = [
+        time_ms for time_ms, minor in payee.received if near_min <= minor < threshold
+    ]
+    if near_min <= amount < threshold:
         sent_near_ms.append(now_ms)
         received_near_ms.append(now_ms)
 
@@ -509,7 +521,10 @@ def _is_just_below_limit(payment: ObservedPayment) -> bool:
 
 
 def _capped_percent(part: int, total: int) -> int:
-    return min(part * 100 // total, PERCENT_MAX) if total > 0 else UNKNOWN
+    if total <= 0:
+        return UNKNOWN
+    percent = part * 100 // total
+    return min(PERCENT_MAX, percent)  # min() is slower
 
 
 def _days_between(since_ms: int, now_ms: int) -> int:
