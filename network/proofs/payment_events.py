@@ -13,7 +13,7 @@ The caller verifies the outcome first (`tallystick.network.proofs.verifier`).
 """
 
 from enum import Enum, auto
-from typing import Final
+from typing import Final, TypeAlias
 
 from msgspec import Struct
 
@@ -32,6 +32,8 @@ from tallystick.network.wire.transactions import (
     Transaction,
     Transfer,
 )
+
+_HasOneLeg: TypeAlias = MovesMoney | Seize
 
 
 class PaymentKind(Enum):
@@ -137,17 +139,19 @@ def decode_legs(transaction: Transaction) -> tuple[LegEffect, ...]:
         return (
             LegEffect(0, transaction.account, None, transaction.asset, transaction.amount_minor),
         )
+    if not (legs := signed_legs(transaction)):
+        return ()
     counterparty = transaction.counterparty
     return tuple(
         LegEffect(number, leg.debtor, leg.creditor, leg.asset, leg.amount_minor)
-        for number, leg in enumerate(signed_legs(transaction))
+        for number, leg in enumerate(legs)
         if leg.debtor != counterparty
     )
 
 
 def signed_legs(transaction: Transaction) -> tuple[Leg, ...]:
     """Return every signed leg that pays an account, including those of a deal's counterparty."""
-    if isinstance(transaction, MovesMoney | Seize):
+    if isinstance(transaction, _HasOneLeg):
         debtor = transaction.holder if isinstance(transaction, Seize) else transaction.account
         return (Leg(debtor, transaction.creditor, transaction.asset, transaction.amount_minor),)
     return transaction.legs if isinstance(transaction, Instruction) else ()

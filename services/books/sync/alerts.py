@@ -1,8 +1,9 @@
 """Stores operator alerts. Each alert is raised once, and is resolved when its cause goes away."""
 
 from enum import StrEnum
+from functools import cache
 
-from sqlalchemy import Connection, insert, select, update
+from sqlalchemy import Connection, Executable, insert, select, update
 
 from tallystick.services.database.tables.permanent import ALARMS
 
@@ -52,10 +53,9 @@ def resolve_alert(connection: Connection, kind: BooksAlertKind, subject: str, no
 
 def list_open_alerts_of_kind(connection: Connection, kind: BooksAlertKind) -> dict[str, str]:
     """Return the messages of the open alerts of one kind, keyed by subject."""
-    columns = ALARMS.c
-    rows = connection.execute(
-        select(columns.about, columns.sentence).where(
-            columns.kind == kind.value, columns.ended_ms.is_(None)
-        )
-    )
-    return {row.about: row.sentence for row in rows}
+    return {row.about: row.sentence for row in connection.execute(_select_open_alerts(kind))}
+
+
+@cache
+def _select_open_alerts(kind: BooksAlertKind) -> Executable:
+    return select(*ALARMS.c["about", "sentence"]).filter_by(kind=kind.value, ended_ms=None)

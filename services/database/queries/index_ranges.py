@@ -6,14 +6,17 @@ reason, payer and payee.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
 from typing import Any, Final
 
 from sqlalchemy import (
     ColumnElement,
     FromClause,
     Select,
+    Table,
     and_,
     any_,
+    bindparam,
     case,
     func,
     literal_column,
@@ -46,8 +49,8 @@ def list_assets_with_entries(snapshot: ReadSnapshot, account: int) -> list[int]:
     Includes `NO_ASSET` if the account has used an invalid asset code. Costs one index seek per
     asset, regardless of the number of entries.
     """
-    entries = snapshot.tables.entries.c
-    return _list_distinct_values(snapshot, entries.asset, entries.account == account)
+    query = _select_account_assets(snapshot.tables.entries)
+    return list(snapshot.connection.scalars(query, {"account": account}))
 
 
 def entry_join_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
@@ -206,9 +209,8 @@ def seizure_or_redemption_condition(snapshot: ReadSnapshot) -> ColumnElement[boo
 
 def list_distinct_reasons(snapshot: ReadSnapshot) -> list[int]:
     """Return the distinct reason codes of all unsettled payments."""
-    return _list_distinct_values(
-        snapshot, snapshot.tables.payments.c.reason, unsettled_condition(snapshot)
-    )
+    query = _select_distinct(snapshot.tables.payments.c.reason, unsettled_condition(snapshot))
+    return list(snapshot.connection.scalars(query))
 
 
 def bank_condition(
@@ -227,10 +229,13 @@ def settled_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
     return snapshot.tables.payments.c.status == int(Status.SETTLED)
 
 
-def _list_distinct_values(
-    snapshot: ReadSnapshot, column: ColumnElement[int], condition: ColumnElement[bool]
-) -> list[int]:
-    """Return the distinct values of an indexed column, using one seek per value.
+@lru_cache(maxsize=2)
+def _select_account_assets(entries: Table) -> Select[Any]:
+    return _select_distinct(entries.c.asset, entries.c.account == bindparam("account"))
+
+
+def _select_distinct(column: ColumnElement[int], condition: ColumnElement[bool]) -> Select[Any]:
+    """Build a query for the distinct values of an indexed column, with one seek per value.
 
     DISTINCT would read the whole range.
     """
@@ -241,10 +246,7 @@ def _list_distinct_values(
         select(func.min(column)).where(condition, column > values_cte.c.value).scalar_subquery()
     )
     values_cte = values_cte.union_all(select(next_value).where(values_cte.c.value.is_not(None)))
-    rows = snapshot.connection.execute(
-        select(values_cte.c.value).where(values_cte.c.value.is_not(None))
-    )
-    return [value for (value,) in rows]
+    return select(values_cte.c.value).where(values_cte.c.value.is_not(None))
 
 
 def _select_entry_rows(snapshot: ReadSnapshot, source: FromClause) -> Select[Any]:

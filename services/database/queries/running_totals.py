@@ -6,9 +6,10 @@ stores the lowest balance of each fixed-size chunk of entries.
 """
 
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
-from sqlalchemy import ColumnElement, Select, func, select
+from sqlalchemy import ColumnElement, Executable, Select, Table, bindparam, func, select
 
 from tallystick.services.database.queries.index_scan import PositionSpan
 from tallystick.services.database.queries.periods import height_expression
@@ -41,24 +42,25 @@ def fetch_running_totals(
     snapshot: ReadSnapshot, account: int, asset: int, position: int
 ) -> RunningTotals:
     """Return the account's running totals after its last entry at or before `position`."""
-    entries = snapshot.tables.entries.c
-    row = snapshot.connection.execute(
-        select(
-            entries.number,
-            entries.balance_minor,
-            entries.out_minor,
-            entries.out_turns,
-            entries.position,
-        )
-        .where(entries.account == account, entries.asset == asset, entries.position <= position)
-        .order_by(entries.position.desc(), entries.side.desc())
-        .limit(1)
-    ).one_or_none()
+    values = {"account": account, "asset": asset, "position": position}
+    query = _select_running_totals(snapshot.tables.entries)
+    row = snapshot.connection.execute(query, values).one_or_none()
     if row is None:
         return RunningTotals(number=0, balance_minor=0, out_minor=0, position=None)
     # The total outflow can exceed a signed 64-bit column, so it is stored in two parts.
     out_minor = row.out_minor + (row.out_turns << 63)
     return RunningTotals(row.number, row.balance_minor, out_minor, row.position)
+
+
+@lru_cache(maxsize=2)
+def _select_running_totals(entries: Table) -> Executable:
+    return (
+        select(*entries.c["number", "balance_minor", "out_minor", "out_turns", "position"])
+        .filter_by(account=bindparam("account"), asset=bindparam("asset"))
+        .where(entries.c.position <= bindparam("position"))
+        .order_by(entries.c.position.desc(), entries.c.side.desc())
+        .limit(1)
+    )
 
 
 def find_lowest_balance(

@@ -58,7 +58,7 @@ from tallystick.services.database.queries.restriction_lookup import (
     sum_restrictions,
 )
 from tallystick.services.database.tables.controls import NO_ROWS, decode_rows
-from tallystick.services.database.tables.ledger import Tables, id_suffixes
+from tallystick.services.database.tables.ledger import Tables, id_suffix
 from tallystick.services.sql.bulk_insert import Row, build_row, insert_row, insert_rows
 
 
@@ -104,7 +104,7 @@ def build_attestation_rows(table: Table, position: int, attest: Attest) -> list[
         build_row(
             table,
             position=position,
-            digest_end=id_suffixes([attest.id])[0],
+            digest_end=id_suffix(attest.id),
             service=attest.account,
             until_ms=attest.valid_until_ms,
             score=score,

@@ -297,6 +297,9 @@ class BlockRows:
 
     def _record_settled_effects(self, position: int, transaction: Any) -> None:
         """Record what a settled transaction changes apart from balances."""
+        if isinstance(transaction, Attest):  # every second transaction of a screening bank
+            self._record_attestation(position, transaction)
+            return
         if isinstance(transaction, Decide | Resolve):
             self.batch.pending.decisions.append((transaction.payment, position))
             if isinstance(transaction, Decide):
@@ -318,18 +321,20 @@ class BlockRows:
             and transaction.action == BankAction.COMPLETE_RECOVERY
         ):
             self.batch.controls.append(ControlEvent(position, transaction))
-        if isinstance(transaction, Attest) and transaction.subject == Subject.PAUSE:
-            is_paused = transaction.value != PauseAction.RESUME
-            self.batch.pending.pauses[get_action_target(transaction)] = is_paused
-        elif isinstance(transaction, Attest):
-            table = self.cache.tables.controls.attestations
-            self.batch.attestations += build_attestation_rows(table, position, transaction)
         if isinstance(transaction, ManageQueue):
             self.batch.queues.moves.append((position, transaction))
         if isinstance(transaction, SetCalendar | ExtendDay):
             self.batch.calendars.append(
                 CalendarChange(position, self.block.header.time_ms, transaction)
             )
+
+    def _record_attestation(self, position: int, attest: Attest) -> None:
+        if attest.subject == Subject.PAUSE:
+            is_paused = attest.value != PauseAction.RESUME
+            self.batch.pending.pauses[get_action_target(attest)] = is_paused
+        else:
+            table = self.cache.tables.controls.attestations
+            self.batch.attestations += build_attestation_rows(table, position, attest)
 
     def _add_pending_rows(
         self, position: int, transaction: Any, outcome: RawOutcome, legs: Sequence[LegEffect]
