@@ -7,6 +7,7 @@ untrusted input cannot make a response invalid.
 import re
 from collections.abc import Sequence
 from datetime import date, datetime
+from functools import lru_cache
 from typing import Final
 
 from tallystick.common.errors import invariant
@@ -85,6 +86,7 @@ def reason_elements(code: str | None, lines: Sequence[str] = ()) -> str:
     return code_element("Rsn", code) + "".join(explanation)
 
 
+@lru_cache(maxsize=256)
 def agent_element(tag: str, bank: Agent | None) -> str:
     """Return the element that identifies a bank, or "" for None."""
     if bank is None:

@@ -39,6 +39,7 @@ from tallystick.services.sql.statements import read_rows
 
 _NOTES: Final[dict[int | None, str]] = {SEIZE: "Seizure", REDEEM: "Redemption"}
 _SIDE_FIELDS: Final = "debtor_account", "debtor_agent", "creditor_account", "creditor_agent"
+_NO_DETAILS: Final = Details()
 UNAPPLIED_NOTE: Final = "Unapplied funds. Credit no customer until the payment message arrives."
 
 
@@ -185,8 +186,8 @@ def build_booked_entries(
 ) -> list[BookedEntry]:
     """Convert history lines to entries, in order, skipping lines that change no booked balance.
 
-    `day` is the business date of all the lines, if the caller knows it. Without `has_details`, no
-    message is decrypted.
+    `day` is the business date of all the lines, if the caller knows it. Without `has_details`, the
+    entries do not describe their payments, so no message is decrypted.
     """
     booked = [
         (line, amount_minor)
@@ -238,7 +239,9 @@ def build_entries(
         stored_message = None if payment is None or payment in withheld else messages.get(payment)
         details = None if stored_message is None else extract_details(*stored_message)
         if details is None:
-            details = _build_ledger_details(line, amount_minor, sides)
+            details = (
+                _build_ledger_details(line, amount_minor, sides) if has_details else _NO_DETAILS
+            )
         elif not (details.ids.uetr and all(getattr(details, name) for name in _SIDE_FIELDS)):
             from_ledger = _build_ledger_details(line, amount_minor, sides)
             details = _fill_missing_details(details, from_ledger)

@@ -6,8 +6,9 @@ told from that of a payment request. `delivery.lost_messages` acts on these cred
 
 from collections.abc import Collection, Sequence
 from functools import lru_cache
+from typing import Final
 
-from sqlalchemy import ColumnElement, Table, exists, select
+from sqlalchemy import ColumnElement, Executable, Table, bindparam, exists, select
 
 from tallystick.services.compliance.alerts import AlertSource, derive_storage_key
 from tallystick.services.compliance.cases.unlisted_hits import build_alert_key
@@ -31,6 +32,8 @@ from tallystick.services.iso.messages.instant_terms import is_instant_document
 from tallystick.services.iso.store.interbank_store import Key, Side
 from tallystick.services.iso.store.offer_store import fetch_offers, find_breaches
 from tallystick.services.personal_data.vault import Vault
+
+_SEARCH: Final = select(CHECKED_POSITION)
 
 
 def derive_received_key(leg: CreditLeg) -> Key:
@@ -64,23 +67,19 @@ def find_unapplied(
     in a moment. Those that officers have released, or whose message was erased later, do not count.
     """
     connection = snapshot.connection
-    search = connection.execute(select(CHECKED_POSITION)).first() if positions else None
+    search = connection.execute(_SEARCH).first() if positions else None
     if search is None or search.exempt_banks is None:
         return {}
-    query = (
-        select(*ALERTS.c["key", "source", "digest", "position"], STOPPED.c.released_ms)
-        .outerjoin(STOPPED, STOPPED.c.digest == ALERTS.c.digest)
-        .where(ALERTS.c.source.in_(list(map(str, AlertSource))), ALERTS.c.position.in_(positions))
-        .where(ALERTS.c.bank == bank, ALERTS.c.digest.is_not(None))
-    )
     alerts = [
         row
-        for row in connection.execute(query)
+        for row in connection.execute(_select_alerts(bank), {"positions": list(positions)})
         if row.key == derive_storage_key(bank, row.source, build_alert_key(NO_MESSAGE, row.digest))
     ]
     unreleased = {row.position for row in alerts if row.released_ms is None}
     unchecked = {position for position in positions if position > search.position}
     unchecked -= {row.position for row in alerts}
+    if not unreleased and not unchecked:
+        return {}
     is_candidate = snapshot.tables.payments.c.position.in_(unreleased | unchecked)
     legs = exclude_withdrawals(snapshot, bank, read_credit_legs(snapshot, bank, is_candidate))
     return {
@@ -116,6 +115,17 @@ def find_disturbed_credits(
         for credit in candidates
         if credit.position in positions or credit.blocked.digest in references
     ]
+
+
+@lru_cache(maxsize=2)
+def _select_alerts(bank: int) -> Executable:
+    has_position = ALERTS.c.position.in_(bindparam("positions", expanding=True))
+    return (
+        select(*ALERTS.c["key", "source", "digest", "position"], STOPPED.c.released_ms)
+        .outerjoin(STOPPED, STOPPED.c.digest == ALERTS.c.digest)
+        .where(ALERTS.c.source.in_(list(map(str, AlertSource))), has_position)
+        .where(ALERTS.c.bank == bank, ALERTS.c.digest.is_not(None))
+    )
 
 
 @lru_cache(maxsize=2)
