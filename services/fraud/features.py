@@ -393,18 +393,10 @@ def _compute_features(
     day_totals = payer_activity.last_day_totals(now_ms)
     month_totals = payer_activity.baseline_month_totals(now_ms)
     payee_totals = payee_activity.last_day_totals(now_ms)
-    hour_ago, day_ago = now_ms - HOUR_MS, now_ms - DAY_MS
-    sent_hour = new_payees_hour = just_below_day = same_amount_day = 0
-    for sent in payer_activity.sent:
-        if sent.time_ms > hour_ago:
-            sent_hour += 1
-            if sent.is_new_payee:
-                new_payees_hour += 1
-        if sent.time_ms > day_ago:
-            if sent.is_just_below:
-                just_below_day += 1
-            if sent.amount_minor == amount:
-                same_amount_day += 1
+    day_ago = now_ms - DAY_MS
+    sent_hour, new_payees_hour, just_below_day, same_amount_day = _count_recent_payments(
+        payer_activity.sent, now_ms, amount
+    )
     first_paid_ms, _ = payer_activity.payees.get(payment.payee, (None, None))
     _, last_repaid_ms = payer_activity.payers.get(payment.payee, (None, None))
     last_received_ms = payer_activity.last_received_ms
@@ -454,6 +446,27 @@ def _compute_features(
         payee_dormant_days=payee_idle_ms // DAY_MS,
         **_compute_weekly_features(payment, payer_activity, payee_activity, month_totals.out_minor),
     )
+
+
+def _count_recent_payments(
+    payments: Iterable[Sent], now_ms: int, amount_minor: int
+) -> tuple[int, int, int, int]:
+    """Count the last hour's payments and new payees, and the last day's payments just below the
+    limit and of this amount.
+    """
+    hour_ago, day_ago = now_ms - HOUR_MS, now_ms - DAY_MS
+    sent_hour = new_payees_hour = just_below_day = same_amount_day = 0
+    for sent in payments:
+        if sent.time_ms > hour_ago:
+            sent_hour += 1
+            if sent.is_new_payee:
+                new_payees_hour += 1
+        if sent.time_ms > day_ago:
+            if sent.is_just_below:
+                just_below_day += 1
+            if sent.amount_minor == amount_minor:
+                same_amount_day += 1
+    return sent_hour, new_payees_hour, just_below_day, same_amount_day
 
 
 def _compute_weekly_features(
