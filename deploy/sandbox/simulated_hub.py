@@ -79,7 +79,7 @@ class SimulatedHub:
             write_file(self._locate(message_type, reference), original.xml.encode())
 
     def _receive(self) -> None:
-        messages = self._client.fetch(2)
+        messages = self._client.fetch(2, limit=500)
         for message in messages:
             if (message.kind, message.type) == ("offers", "pacs.008"):
                 iban = message.find(_CREDITOR_IBAN)

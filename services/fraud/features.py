@@ -534,10 +534,7 @@ def _is_just_below_limit(payment: ObservedPayment) -> bool:
 
 
 def _capped_percent(part: int, total: int) -> int:
-    if total <= 0:
-        return UNKNOWN
-    percent = part * 100 // total
-    return min(PERCENT_MAX, percent)  # min() is slower
+    return min(part * 100 // total, PERCENT_MAX) if total > 0 else UNKNOWN
 
 
 def _days_between(since_ms: int, now_ms: int) -> int:

@@ -1,19 +1,13 @@
 """Reads the fields that a payment hub needs from any ISO 20022 message."""
 
-from collections.abc import Iterator
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from decimal import Decimal
 from functools import cached_property
-from typing import Final
-from xml.etree.ElementTree import Element, XMLPullParser, fromstring, tostring
+from xml.etree.ElementTree import Element, fromstring, tostring
 
 from tallystick.network.iso20022.messages import NAMESPACE
 from tallystick.network.iso20022.xml_writer import NOT_PROVIDED
-
-_HEAD_CHARS: Final = 128
-"""How much more of a message is parsed at a time, in search of its type."""
-_NO_DOCUMENT: Final = "the XML contains no ISO 20022 Document element"
 
 
 @dataclass(frozen=True)
@@ -33,7 +27,7 @@ class HubMessage:
         root = fromstring(self.xml)  # noqa: S314  # the gateway passes on no DOCTYPE
         document = next((part for part in root.iter() if part.tag.endswith("}Document")), None)
         if document is None:
-            raise ValueError(_NO_DOCUMENT)
+            raise ValueError("the XML contains no ISO 20022 Document element")
         document.set("xmlns", document.tag[1:].partition("}")[0])
         for element in document.iter():
             element.tag = element.tag.rpartition("}")[2]
@@ -74,15 +68,10 @@ class HubMessage:
             del parent[position]
         return messages or [self]
 
-    @cached_property
+    @property
     def type(self) -> str:
         """The message type without its version, such as `pacs.008`."""
-        # A hub routes every message by its type, so only the text up to `Document` is parsed.
-        for *_, element in _iter_start_events(self.xml):
-            if isinstance(element, Element) and element.tag.endswith("}Document"):
-                namespace: str = element.tag[1:].partition("}")[0]
-                return namespace.removeprefix(NAMESPACE)[:8]
-        raise ValueError(_NO_DOCUMENT)
+        return self.document.attrib["xmlns"].removeprefix(NAMESPACE)[:8]
 
     @property
     def original_type(self) -> str:
@@ -132,13 +121,3 @@ class HubMessage:
     def _find_amount(self) -> Element:
         paths = ("./*/TxInf/RtrdIntrBkSttlmAmt", "./*/*/IntrBkSttlmAmt", "./*/*/Ntry/Amt")
         return next((part for path in paths for part in self.document.iterfind(path)), Element(""))
-
-
-def _iter_start_events(xml: str) -> Iterator[tuple[object, ...]]:
-    """Yield an event for each element that starts, and parse no further than the caller reads."""
-    parser: XMLPullParser[Element] = XMLPullParser(["start"])
-    for start in range(0, len(xml), _HEAD_CHARS):
-        parser.feed(xml[start : start + _HEAD_CHARS])
-        yield from parser.read_events()
-    parser.close()  # Expat may have deferred a long tag.
-    yield from parser.read_events()

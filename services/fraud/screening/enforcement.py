@@ -87,12 +87,6 @@ class _Freeze(NamedTuple):
     ledger_ms: int
 
 
-class _Work(NamedTuple):
-    bank: int | None
-    has_due_freeze: bool
-    has_due_stop: bool
-
-
 class HitEnforcement:
     """Rescreens, pauses, resumes and ends a bank's pending payments, and freezes its customers."""
 
@@ -146,37 +140,28 @@ class HitEnforcement:
         """Do one step of each task, and return whether more work is waiting."""
         await self._stops.wake_changed_payments()
         horizon_ms = self._clock_ms() + int(1_000 * FALLBACK_S)
-        work = await self._books.run_query(self._find_work, horizon_ms)
-        self._has_work = work is not None
-        if work is None:
+        self._has_work = await self._books.run_query(_has_enforcement_work, horizon_ms)
+        if not self._has_work:
             self._applied.clear()
             self._sweep = self._search = None
             return False
-        if work.bank is None:
+        if (bank := await self._books.run_query(self._find_bank)) is None:
             return False
-        tasks = [self._rescreen_payments, self._enforce_payment_hits]
-        if work.has_due_stop:
-            tasks.append(self._stops.advance_payments)
-        if work.has_due_freeze:
-            tasks.append(self._update_freezes)
         has_more = False
         errors: list[Exception] = []
-        for task in tasks:
+        for task in (
+            self._rescreen_payments,
+            self._enforce_payment_hits,
+            self._stops.advance_payments,
+            self._update_freezes,
+        ):
             try:
-                has_more |= await task(work.bank)
+                has_more |= await task(bank)
             except (OperationalError, Refused) as error:  # One failure must not delay the others.
                 errors.append(error)
         if errors:
             raise errors[0]
         return has_more
-
-    def _find_work(self, snapshot: ReadSnapshot, horizon_ms: int) -> _Work | None:
-        """Return None if no bank has a pending payment, a due freeze or a due stopped payment."""
-        query = _build_pending_work_query(snapshot.tables.waits)
-        has_pending, *due = snapshot.connection.execute(query, {"now_ms": horizon_ms}).one()
-        if not has_pending and not any(due):
-            return None
-        return _Work(self._find_bank(snapshot), *map(bool, due))
 
     def _find_bank(self, snapshot: ReadSnapshot) -> int | None:
         """Return the bank whose attester this is, or None if the ledger gives it no such role."""
@@ -413,6 +398,12 @@ class HitEnforcement:
         )
 
 
+def _has_enforcement_work(snapshot: ReadSnapshot, now_ms: int) -> bool:
+    """Return whether any bank has a pending payment, a due freeze or a due stopped payment."""
+    query = _build_pending_work_query(snapshot.tables.waits)
+    return bool(snapshot.connection.scalar(query, {"now_ms": now_ms}))
+
+
 def _keep_requests(connection: Connection, payments: Sequence[BankPayment]) -> None:
     for payment in payments:
         key = outgoing_request_key(payment.payer, payment.id)
@@ -420,13 +411,13 @@ def _keep_requests(connection: Connection, payments: Sequence[BankPayment]) -> N
 
 
 @lru_cache(maxsize=2)
-def _build_pending_work_query(waits: Table) -> Select[*tuple[Any, ...]]:
+def _build_pending_work_query(waits: Table) -> Select[Any]:
     # For `EXISTS` with a parameter, PostgreSQL expects an early match, and scans the table.
     next_due_ms = select(func.min(STOPPED.c.due_ms)).scalar_subquery()
     return select(
-        exists().where(waits.c.ended.is_(None)),
-        exists().where(freezes.IS_DUE),
-        next_due_ms <= bindparam("now_ms"),
+        exists().where(waits.c.ended.is_(None))
+        | exists().where(freezes.IS_DUE)
+        | (next_due_ms <= bindparam("now_ms"))
     )
 
 

@@ -95,19 +95,6 @@ def test_status_request_for_offer_names_its_time_and_both_banks():
         assert request.find(path) == offer.find(path) != ""
 
 
-@pytest.mark.parametrize("attribute_chars", [0, 1_000])
-def test_type_parses_only_the_start_of_a_message(attribute_chars):
-    xml = sample_with_header().replace("<Document ", f'<Document a="{"x" * attribute_chars}" ')
-    message = hub.HubMessage(xml)
-    assert message.type == "pacs.008"
-    assert "document" not in vars(message)
-
-
-def test_type_requires_a_document():
-    with pytest.raises(ValueError, match="no ISO 20022 Document"):
-        _ = hub.HubMessage("<Envelope/>").type
-
-
 def test_split_gives_each_recalled_payment():
     second = "</TxInf><TxInf><OrgnlTxId>T-2</OrgnlTxId></TxInf>"
     recall = hub.HubMessage(sample_document("camt.056.001.08").replace("</TxInf>", second))

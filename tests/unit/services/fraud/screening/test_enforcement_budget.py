@@ -6,7 +6,7 @@ from tests.books.hit_bank import open_hit_bank
 from tests.work_counts import count_work
 
 
-def test_round_for_paused_payment_makes_six_reads_and_builds_no_statement(tmp_path):
+def test_round_for_paused_payment_makes_eight_reads_and_builds_no_statement(tmp_path):
     with open_hit_bank(tmp_path) as bank:
         payer = bank.customer()
         bank.authorize(payer, bank.scenario.shop, 5_00)
@@ -31,5 +31,5 @@ def test_round_for_paused_payment_makes_six_reads_and_builds_no_statement(tmp_pa
             return statements, work
 
         (first, _), (second, work) = run_round(), run_round()
-    assert work.counts["reads"] == 6, work.describe()
+    assert work.counts["reads"] == 8, work.describe()
     assert [str(statement) for statement in set(second) - set(first)] == []
