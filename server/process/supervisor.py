@@ -298,6 +298,7 @@ def run_service(
         finally:
             trimming.cancel()
 
+    gc.set_threshold(*GC_THRESHOLDS)  # a command's threshold is too high for a long run
     configure_logging(name, log_level)
     try:
         with export_traces(traced_as), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
