@@ -231,9 +231,8 @@ def _is_nested_too_deeply(response: HttpAnswer) -> bool:
     if response.body.count(b"[") + response.body.count(b"{") <= BRACKETS_MAX:
         return False
     brackets = _ALL_BUT_BRACKETS.sub(b"", response.body)
-    return (
-        max(accumulate(1 if each in b"[{" else -1 for each in brackets), default=0) > BRACKETS_MAX
-    )
+    depths = accumulate(1 if bracket in b"[{" else -1 for bracket in brackets)
+    return max(depths, default=0) > BRACKETS_MAX
 
 
 def read_account_response(response: HttpAnswer) -> AccountAnswer | SignedAccountResponse:

@@ -45,7 +45,7 @@ class Interface:
     """One way to reach the product, and the features that it offers."""
 
     name: str
-    find_missing: Callable[[Site], str | None] = lambda _site: None
+    find_missing: Callable[[], str | None] = lambda: None
     """Returns the reason why the interface cannot be measured on this machine, if any."""
     cases: dict[Feature, Measure] = field(default_factory=dict)
 

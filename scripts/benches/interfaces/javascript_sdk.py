@@ -11,7 +11,7 @@ from benches.interfaces import cases
 from benches.interfaces.site import AMOUNT, PAID_ASSET, Site
 from tallystick.common.errors import require_present
 
-NPM: Final = cases.Interface("npm", lambda _site: verifier.find_missing_requirement())
+NPM: Final = cases.Interface("npm", verifier.find_missing_requirement)
 
 
 @NPM.add(cases.PAY)

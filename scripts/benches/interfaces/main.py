@@ -1,11 +1,12 @@
 """Times each feature through each interface that offers it, on a small and a large input.
 
-The benchmark starts one sandbox. It runs every case on its small input twice and keeps the second
-result, and then runs every case on its large input. Names, customers and ids are new in each run.
-A case must get the right result for every item, or the benchmark fails.
+The benchmark starts one sandbox, and a Kafka broker for the relay. It runs every case on its small
+input twice and keeps the second result, and then runs every case on its large input. Names,
+customers and ids are new in each run. A case must get the right result for every item, or the
+benchmark fails.
 
 The CPU time is that of the client and all of the sandbox's processes, until they are idle again. It
-includes their idle work during the call, and excludes a Kafka broker. The last column is the CPU
+includes their idle work during the call, and excludes the broker. The last column is the CPU
 time that each further item adds. Commands and the relay start a process for each call. Requests for
 pages and routes open a new TLS connection. The elapsed times need an idle machine.
 """
@@ -36,7 +37,7 @@ from localnet.releases import CURRENT_PYTHON
 from tallystick.deploy.sandbox.layout import PORT_COUNT, Sandbox
 
 INTERFACES: Final = {
-    each.name: each for each in (COMMANDS, PYTHON, NPM, ROUTES, PAGES, WEB3, RELAY)
+    interface.name: interface for interface in (COMMANDS, PYTHON, NPM, ROUTES, PAGES, WEB3, RELAY)
 }
 
 
@@ -44,7 +45,6 @@ def main(words: list[str]) -> int:
     parser = BenchParser("interfaces", __doc__)
     names = list(INTERFACES)
     parser.add_argument("--only", nargs="+", choices=names, default=names, help="the interfaces")
-    parser.add_number("--kafka-port", 0, "the port of a Kafka broker on loopback", maximum=65_535)
     return run_and_report(_measure_sandbox, build_table, parser.parse_args(words))
 
 
@@ -54,15 +54,20 @@ def _measure_sandbox(folder: Path, options: argparse.Namespace) -> Result:
     port = f"--base-port={find_free_ports(PORT_COUNT)}"
     with run_server(release, "sandbox", port) as process, ExitStack() as resources:
         wait_until_ready(process)
-        site = Site(Sandbox.load(folder / "sandbox"), resources, options.kafka_port)
+        site = Site(Sandbox.load(folder / "sandbox"), resources)
         return measure_interfaces(site, [INTERFACES[name] for name in options.only])
 
 
 def measure_interfaces(site: Site, interfaces: Sequence[Interface]) -> Result:
     """Return a row for each case, and the reason for each skipped interface."""
-    skipped = {each.name: reason for each in interfaces if (reason := each.find_missing(site))}
+    skipped = {
+        interface.name: reason for interface in interfaces if (reason := interface.find_missing())
+    }
     cases = [
-        (each, feature) for each in interfaces if each.name not in skipped for feature in each.cases
+        (interface, feature)
+        for interface in interfaces
+        if interface.name not in skipped
+        for feature in interface.cases
     ]
     # Histories only grow, so the cases run in the order of their sizes.
     runs = sorted(

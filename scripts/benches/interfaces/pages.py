@@ -4,7 +4,7 @@ import re
 from typing import Final
 
 from benches.interfaces import cases
-from benches.interfaces.site import HISTORY_ASSET, PAID_ASSET, Site, fetch
+from benches.interfaces.site import HISTORY_ASSET, Site, fetch
 from benches.interfaces.statements import count_csv_entries
 
 PAGES: Final = cases.Interface("page")
@@ -12,13 +12,6 @@ STAFF_PAGES: Final = {
     "tara-novak": ("/treasury", "/payments", "/accounts", "/queue", "/approvals", "/pay"),
     "olga-berg": ("/compliance", "/hits", "/cases", "/customers", "/rules"),
 }
-
-
-@PAGES.add(cases.BALANCE)
-def read_balance(site: Site, size: int) -> int:
-    browser, path = site.sign_in("alice"), f"/accounts/{site.payer}"
-    with site.stopwatch:
-        return sum(PAID_ASSET.encode() in fetch(browser, path) for _ in range(size))
 
 
 @PAGES.add(cases.HISTORY)

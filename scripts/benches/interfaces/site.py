@@ -31,8 +31,8 @@ BODY_BYTES_MAX: Final = 100_000_000
 class Site:
     """Alice of bank-a pays Bob of bank-b."""
 
-    def __init__(self, sandbox: Sandbox, resources: ExitStack, kafka_port: int) -> None:
-        self.sandbox, self.resources, self.kafka_port = sandbox, resources, kafka_port
+    def __init__(self, sandbox: Sandbox, resources: ExitStack) -> None:
+        self.sandbox, self.resources = sandbox, resources
         self.bank, self.folder = sandbox.own, sandbox.own.folder
         self.stopwatch = Stopwatch()
         self.year = str(datetime.now(UTC).year)

@@ -9,7 +9,7 @@ from benches.interfaces import cases
 from benches.interfaces.site import HISTORY_ASSET, PAID_ASSET, Site, load_signer
 
 WEB3: Final = cases.Interface(
-    "web3", lambda _site: None if find_spec("web3") else "the web3 extra is not installed"
+    "web3", lambda: None if find_spec("web3") else "the web3 extra is not installed"
 )
 
 

@@ -20,7 +20,7 @@ FEATURE = Feature("things done", 2, 12)
 
 @pytest.fixture
 def site():
-    return SimpleNamespace(stopwatch=SimpleNamespace(), kafka_port=0)
+    return SimpleNamespace(stopwatch=SimpleNamespace())
 
 
 def use_feature(site, size):
@@ -29,12 +29,15 @@ def use_feature(site, size):
 
 
 def test_table_has_the_cost_of_an_item_and_the_reason_for_a_skip(site):
-    interfaces = [Interface("sdk", cases={FEATURE: use_feature}), INTERFACES["relay"]]
+    interfaces = [
+        Interface("sdk", cases={FEATURE: use_feature}),
+        Interface("relay", lambda: "no Java"),
+    ]
     console = Console(width=200, record=True)
     console.print(build_table(measure_interfaces(site, interfaces)))
     text = " ".join(console.export_text().replace("│", "").split())
     assert "things done sdk 2 1,002 106 12 1,012 136 3.00" in text
-    assert "Skipped relay: start a broker" in text
+    assert "Skipped relay: no Java" in text
 
 
 def test_missing_result_fails_the_benchmark(site):
@@ -67,4 +70,4 @@ def test_every_case_succeeds_in_a_sandbox(tmp_path, monkeypatch, names, is_large
     assert main(["--json", str(report), "--only", *names]) == 0
     result = json.loads(report.read_text())
     measured = [INTERFACES[name] for name in names if name not in result["skipped"]]
-    assert len(result["rows"]) == sum(len(each.cases) for each in measured)
+    assert len(result["rows"]) == sum(len(interface.cases) for interface in measured)
