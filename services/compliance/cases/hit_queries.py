@@ -28,6 +28,7 @@ from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.database.tables.cases import CASES
 from tallystick.services.database.tables.screening import BLOCKED
+from tallystick.services.personal_data.account_links import merge_linked_ids
 from tallystick.services.personal_data.authors import resolve_pseudonyms
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.batches import batched
@@ -47,7 +48,7 @@ def find_open_alerts(
 ) -> dict[bytes, list[OpenAlert]]:
     """Return the alerts of these hits that are in no closed case, oldest first, by hit id."""
     people = {bytes(hit.person) for hit in hits}
-    people = people.union(*vault.find_linked_ids(people).values())
+    people |= merge_linked_ids(vault.find_linked_ids(people))
     is_case = (CASES.c.bank == ALERTS.c.bank) & (CASES.c.number == ALERTS.c.case_number)
     query = select(ALERTS).outerjoin(CASES, is_case)
     query = query.where(ALERTS.c.bank + 0 == bank, CASES.c.closed_ms.is_(None))

@@ -31,6 +31,7 @@ from tallystick.services.compliance.stops import store
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.ledger import id_suffixes
 from tallystick.services.database.tables.screening import HITS, REQUESTS, STOPPED
+from tallystick.services.personal_data.account_links import merge_linked_ids
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched
 
@@ -84,7 +85,7 @@ def _report_narrowed_freezes(
     connection: Connection, vault: Vault, ids: Collection[PersonId], now_ms: int
 ) -> None:
     """Report the readable freezes that cover a lost id, because its account will get a new one."""
-    subjects = set[bytes]().union(*find_freeze_subjects(connection, vault, None, ids).values())
+    subjects = merge_linked_ids(find_freeze_subjects(connection, vault, None, ids))
     query = select(*HITS.c["id", "bank", "found_ms"]).filter_by(account=ANY_ACCOUNT)
     for batch in batched(vault.filter_not_erased(map(PersonId, subjects))):
         for row in connection.execute(query.where(IS_ACTIVE, HITS.c.person.in_(batch))).all():

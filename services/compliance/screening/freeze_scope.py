@@ -5,14 +5,14 @@ it began. A freeze of an account is also one of its first listed holder, unless 
 account. A later import changes neither, so it can only widen a freeze.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from typing import Final
 
 from sqlalchemy import Connection, select
 
 from tallystick.services.compliance.screening.hits import ANY_ACCOUNT, Hit
 from tallystick.services.database.tables.screening import HITS
-from tallystick.services.personal_data.account_links import LinkedIds
+from tallystick.services.personal_data.account_links import LinkedIds, merge_linked_ids
 from tallystick.services.personal_data.holdings import HoldingGraph, read_customer_holdings
 from tallystick.services.personal_data.identifiers import ledger_account_identifier
 from tallystick.services.personal_data.person_keys import ID_BYTES, KEY_LIST
@@ -35,31 +35,32 @@ def find_freeze_subjects(
     A key is an id, a ledger account or an account identifier. Without a bank, any bank's count.
     """
     linked = vault.find_linked_ids(keys)
-    ids = set[bytes]().union(*linked.values())
+    ids = merge_linked_ids(linked)
     graph = HoldingGraph(connection, ids, [key for key in keys if isinstance(key, bytes)])
     if not graph.by_customer:
         return linked
     spellings = vault.find_linked_ids([key for key in graph.by_account if len(key) == ID_BYTES])
-    candidates = set(graph.by_customer).union(*spellings.values())
+    candidates = merge_linked_ids(spellings).union(graph.by_customer)
     subjects: dict[bytes, set[bytes]] = {}
     for batch in batched(candidates):
         for row in connection.execute(_HITS, {"keys": batch}).all():
             if row.account == ANY_ACCOUNT and row.state != "cleared" and bank in (None, row.bank):
                 for key in _list_covered_ids(graph, spellings, row.bank, row.person, row.found_ms):
                     subjects.setdefault(key, set()).add(row.person)
-    return {
-        key: own_ids.union(*(subjects.get(id_, ()) for id_ in own_ids))
-        for key, own_ids in linked.items()
+    widened = {
+        own_ids: own_ids.union(*(subjects.get(id_, ()) for id_ in own_ids))
+        for own_ids in set(linked.values())
     }
+    return {key: widened[own_ids] for key, own_ids in linked.items()}
 
 
 def find_affected_freezes(
     connection: Connection, vault: Vault, bank: int, marks: Collection[str]
 ) -> set[bytes]:
     """Return the ids of the freezes that entries with these customers and accounts could widen."""
-    ids = set[bytes]().union(*vault.find_linked_ids(marks).values())
+    ids = merge_linked_ids(vault.find_linked_ids(marks))
     ids.update([row.account for row in read_customer_holdings(connection, ids)])
-    ids.update(*vault.find_linked_ids(ids).values())
+    ids |= merge_linked_ids(vault.find_linked_ids(ids))
     return {
         row.id
         for batch in batched(ids)
@@ -77,10 +78,10 @@ def read_freeze_links(
     keys: list[bytes | str] = [
         key if len(key) == ID_BYTES else ledger_account_identifier(key) for key in freezes
     ]
-    ids = set(freezes).union(*vault.find_linked_ids(keys).values())
+    ids = merge_linked_ids(vault.find_linked_ids(keys)).union(freezes)
     accounts = HoldingGraph(connection, ids, ids).by_account
     spellings = vault.find_linked_ids([key for key in accounts if len(key) == ID_BYTES])
-    return set[object](ids).union(accounts, *accounts.values(), *spellings.values())
+    return set[object](ids).union(accounts, *accounts.values(), merge_linked_ids(spellings))
 
 
 def list_covered_ledger_accounts(
@@ -105,7 +106,7 @@ def list_holder_ledger_accounts(
 
 def _list_covered_ids(
     graph: HoldingGraph,
-    spellings: Mapping[bytes | str, set[bytes]],
+    spellings: LinkedIds,
     bank: int,
     person: bytes,
     frozen_ms: int,

@@ -16,6 +16,7 @@ from tallystick.services.compliance.screening.hits import (
 )
 from tallystick.services.compliance.stops import store
 from tallystick.services.database.tables.screening import HITS, REQUESTS, STOPPED
+from tallystick.services.personal_data.account_links import merge_linked_ids
 from tallystick.services.personal_data.record_kinds import (
     DataSubject,
     Record,
@@ -41,8 +42,8 @@ def _list_retention_records(
     time = func.coalesce(HITS.c.decided_ms, HITS.c.found_ms)
     query = select(time, is_frozen).where(HITS.c.person.in_(subject.ids)).order_by(time)
     records = [Record(row[0], {}, is_open=bool(row[1])) for row in connection.execute(query)]
-    subjects = find_freeze_subjects(connection, vault, None, subject.ids).values()
-    for batch in batched(set[bytes]().union(*subjects).difference(subject.ids)):
+    subjects = find_freeze_subjects(connection, vault, None, subject.ids)
+    for batch in batched(merge_linked_ids(subjects).difference(subject.ids)):
         freezes = select(HITS.c.found_ms).where(is_frozen, HITS.c.person.in_(batch))
         records += [Record(found_ms, {}, is_open=True) for found_ms in connection.scalars(freezes)]
     conditions = [store.has_hit(HITS.c.person.in_(subject.ids))]

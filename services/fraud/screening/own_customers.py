@@ -30,6 +30,7 @@ from tallystick.services.fraud.screening.hit_alerts import Finding, read_party_s
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists, get_trusted_details
 from tallystick.services.fraud.screening.namesakes import NO_DETAILS
 from tallystick.services.fraud.screening.signature_check import SignatureCheck
+from tallystick.services.personal_data.account_links import merge_linked_ids
 from tallystick.services.personal_data.holdings import HoldingGraph
 from tallystick.services.personal_data.payee_directory import find_accounts
 from tallystick.services.personal_data.payee_entry import bic_identifier
@@ -76,7 +77,7 @@ class PaymentMatcher:
     def _read_account(self, snapshot: ReadSnapshot, bank: int, mark: str) -> _Account:
         holders = read_account_holders(snapshot, self.vault, bank, mark)
         marks = {mark, *(holder.mark for holder in holders)}
-        ids = set[bytes]().union(*self.vault.find_linked_ids(marks).values())
+        ids = merge_linked_ids(self.vault.find_linked_ids(marks))
         graph = HoldingGraph(snapshot.connection, ids)
         ids.update(graph.by_account, graph.by_customer)
         return _Account(holders, self._read_uncleared_hits(snapshot.connection, bank, ids))

@@ -137,6 +137,19 @@ def test_import_reads_only_the_freezes_that_it_could_widen(staff, bank):
     assert list(map(count_freezes, customers)) == [1, 0]
 
 
+def test_ids_of_one_ledger_account_are_decrypted_once_for_all_its_ibans(staff, bank, monkeypatch):
+    account, ibans = bank.ledger.open(ALDER).account, new_ibans(40)
+    staff.run(bank.catch_up())
+    staff.import_rows(*(holder(f"Payer {iban}", iban, account=account.hex()) for iban in ibans))
+    ids = bank.vault.find_own_ids(map(iban_identifier, ibans))
+    cipher = bank.vault.cipher_for_identifiers
+    monkeypatch.setattr(cipher, "decrypt", decrypt := Mock(wraps=cipher.decrypt))
+    linked = bank.vault.find_linked_ids(ids)
+    assert all(linked[id_] > {account, *ids} for id_ in ids)
+    assert len(set(map(id, linked.values()))) == 1
+    assert decrypt.call_count <= 3 * len(ibans)
+
+
 def test_crowded_gateway_searches_again_when_a_freeze_covers_more(staff, bank, monkeypatch):
     def count_searches() -> int:
         staff.run(watch._stop_payments())
