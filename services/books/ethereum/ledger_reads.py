@@ -169,7 +169,7 @@ class LedgerReads:
             for stored_position in allowed_positions
         ]
         block_proofs = [
-            builder.build_block_proof(height) for height in heights if 0 < height <= self.height
+            builder.get_block_proof(height) for height in heights if 0 < height <= self.height
         ]
         return PAYMENT_PROOFS.encode(pack_proofs(receipts, block_proofs))
 

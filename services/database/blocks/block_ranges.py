@@ -7,8 +7,9 @@ blocks before storing them.
 """
 
 from collections.abc import Mapping, Sequence
+from typing import Final
 
-from sqlalchemy import Connection, func, insert, select
+from sqlalchemy import Connection, bindparam, func, insert, select
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRange
@@ -29,6 +30,16 @@ from tallystick.services.database.tables.permanent import EPOCHS, RECORDS
 NO_FULL_BLOCKS_MESSAGE = (
     "this database is a shard and has no whole blocks; use full books or a node's ledger"
 )
+_RANGE_AT: Final = (
+    select(RECORDS.c.first, RECORDS.c.data)
+    .where(RECORDS.c.last >= bindparam("height"))
+    .order_by(RECORDS.c.last)
+    .limit(1)
+)
+_EPOCH_STEPS: Final = (
+    select(EPOCHS.c.step).where(EPOCHS.c.epoch >= bindparam("first")).order_by(EPOCHS.c.epoch)
+)
+_EPOCH_STEPS_UNTIL: Final = _EPOCH_STEPS.where(EPOCHS.c.epoch <= bindparam("last"))
 
 
 def store_ranges(
@@ -101,16 +112,15 @@ def load_stored_range(connection: Connection, height: int) -> StoredRange:
     """Return the stored range that contains block `height`. Raises `Refused(NOT_FOUND)` if there is
     none.
     """
-    columns = RECORDS.c
-    row = connection.execute(
-        select(columns.first, columns.data)
-        .where(columns.last >= height)
-        .order_by(columns.last)
-        .limit(1)
-    ).one_or_none()
+    return decode_range(read_encoded_range(connection, height))
+
+
+def read_encoded_range(connection: Connection, height: int) -> bytes:
+    """Like `load_stored_range`, but return the range as it is stored."""
+    row = connection.execute(_RANGE_AT, {"height": height}).one_or_none()
     if row is None or not 0 < row.first <= height:
         raise Refused(RejectReason.NOT_FOUND, f"The books service does not have block {height}.")
-    return decode_range(row.data)
+    return bytes(row.data)
 
 
 def load_blocks_from(connection: Connection, height: int) -> tuple[Block, ...]:
@@ -128,7 +138,6 @@ def load_validator_set_changes(
     connection: Connection, last: int | None = None, first: int = 1
 ) -> tuple[EpochStep, ...]:
     """Return the validator set changes that opened the epochs `first` to `last`, by default all."""
-    query = select(EPOCHS.c.step).where(EPOCHS.c.epoch >= first).order_by(EPOCHS.c.epoch)
-    if last is not None:
-        query = query.where(EPOCHS.c.epoch <= last)
-    return tuple(EPOCH_STEP.decode_trusted(step) for step in connection.scalars(query))
+    query = _EPOCH_STEPS if last is None else _EPOCH_STEPS_UNTIL
+    steps = connection.scalars(query, {"first": first, "last": last})
+    return tuple(EPOCH_STEP.decode_trusted(step) for step in steps)

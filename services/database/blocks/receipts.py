@@ -7,8 +7,10 @@ the last block's history tree, as a node does for blocks that were certified tog
 """
 
 from collections.abc import Callable
-from functools import partial
+from functools import lru_cache, partial
+from typing import Final
 
+from msgspec.structs import replace
 from sqlalchemy import Connection, select
 
 from tallystick.network.proofs.block_range import BlockRange
@@ -27,14 +29,19 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.database.blocks.block_ranges import (
-    load_stored_range,
     load_validator_set_changes,
+    read_encoded_range,
 )
-from tallystick.services.database.blocks.stored_range import StoredRange
+from tallystick.services.database.blocks.stored_range import StoredRange, decode_range
 from tallystick.services.database.cursor import LedgerPosition
 from tallystick.services.database.tables.gaps import is_carried
 from tallystick.services.database.tables.ledger import define_generation_tables
 from tallystick.services.database.tables.permanent import GENERATIONS
+
+_CACHED_MAX: Final = 2
+"""Number of decoded ranges, and of blocks, that outlive their builders. A wallet requests each
+receipt separately, so a block of n payments would otherwise be decoded and hashed n times.
+"""
 
 
 def build_receipt_at(connection: Connection, position: LedgerPosition) -> Receipt:
@@ -51,24 +58,23 @@ class ReceiptBuilder:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self._cached_range: StoredRange | None = None
-        self._block: _ProvableBlock | None = None
+        self._encoded_range, self._range_heights = b"", range(0)
+        self._current: tuple[_ProvableBlock, BlockProof] | None = None
 
     def build_receipt(self, place: LedgerPosition) -> Receipt:
         """Return the receipt of the transaction at a position. See `build_receipt_at`."""
         if is_carried(place.position):
             raise _missing_block_error()
-        block = self._block
-        if block is None or block.proof.header.height != place.height:
-            block = self._block = self._load_block(place.height)
+        block, proof = self._load_block(place.height)
         body = block.get_body(place.index)
         if body is None:
             body = self._load_pending_payment(block.get_digest(place.index))
-        return block.build_receipt(place.index, body)
+        return block.build_receipt(place.index, body, proof)
 
     def get_block_proof(self, height: int) -> BlockProof:
         """Return the proof that a block was certified, which all its receipts share."""
-        return self._load_block(height).proof
+        _, proof = self._load_block(height)
+        return proof
 
     def _load_pending_payment(self, digest: bytes) -> bytes:
         """Return the signed bytes of the payment with this digest, which was once pending."""
@@ -82,40 +88,42 @@ class ReceiptBuilder:
             raise _missing_block_error()
         return body
 
-    def build_block_proof(self, height: int) -> BlockProof:
-        """Return the proof that a stored block was certified."""
-        return self._load_block(height).proof
-
-    def _load_block(self, height: int) -> "_ProvableBlock":
+    def _load_block(self, height: int) -> tuple["_ProvableBlock", BlockProof]:
         """Load a block with its proof, reusing the last loaded range if it contains the block."""
-        stored_range = self._cached_range
-        if (
-            stored_range is None
-            or not stored_range.first <= height <= stored_range.run.blocks[-1].header.height
-        ):
-            stored_range = self._cached_range = load_stored_range(self._connection, height)
-        block_range = stored_range.run
-        epoch = block_range.certificate.epoch
+        if self._current is not None and self._current[1].header.height == height:
+            return self._current
+        if height not in self._range_heights:
+            self._encoded_range = read_encoded_range(self._connection, height)
+            stored_range = _decode_range(self._encoded_range)
+            self._range_heights = range(stored_range.first, stored_range.last + 1)
+        block = _decode_block(self._encoded_range, height)
+        epoch = block.proof_without_epochs.certificate.epoch
         epochs = load_validator_set_changes(
             self._connection, epoch, list_epochs_in_proof(epoch).start
         )
-        block = block_range.blocks[height - _first_height(block_range)]
-        proof = BlockProof(
-            block.header,
-            block.result,
-            block_range.certificate,
-            _build_ancestry_proof(block_range, height),
-            epochs,
-        )
-        return _ProvableBlock(stored_range, height - stored_range.first, proof)
+        self._current = block, replace(block.proof_without_epochs, epochs=epochs)
+        return self._current
+
+
+_decode_range: Final = lru_cache(maxsize=_CACHED_MAX)(decode_range)
+
+
+@lru_cache(maxsize=_CACHED_MAX)
+def _decode_block(encoded_range: bytes, height: int) -> "_ProvableBlock":
+    """Return a block of a stored range. The cache's key is the content, so it is never stale."""
+    return _ProvableBlock(_decode_range(encoded_range), height)
 
 
 class _ProvableBlock:
-    """A block with the Merkle trees of its transactions and outcomes."""
+    """A block with the Merkle trees of its transactions and outcomes. Threads share it."""
 
-    def __init__(self, stored_range: StoredRange, offset: int, proof: BlockProof) -> None:
-        self.proof = proof
-        self._block = block = stored_range.run.blocks[offset]
+    def __init__(self, stored_range: StoredRange, height: int) -> None:
+        offset, block_range = height - stored_range.first, stored_range.run
+        self._block = block = block_range.blocks[offset]
+        anchor = _build_ancestry_proof(block_range, height)
+        self.proof_without_epochs = BlockProof(
+            block.header, block.result, block_range.certificate, anchor, ()
+        )
         self._feed_block = None if stored_range.page is None else stored_range.page.blocks[offset]
         paths: list[Callable[[int], tuple[bytes, ...]]]
         if stored_range.gaps is None:
@@ -134,7 +142,7 @@ class _ProvableBlock:
         block, such as a held payment. A feed has the transaction of every outcome.
         """
         if not 0 <= index < len(self._block.outcomes):
-            height = self.proof.header.height
+            height = self._block.header.height
             raise Refused(
                 RejectReason.NOT_FOUND, f"Block {height} has no transaction at index {index}."
             )
@@ -148,13 +156,13 @@ class _ProvableBlock:
         """Return the digest of the transaction whose outcome is at this index of the block."""
         return OUTCOME.decode_trusted(self._block.outcomes[index]).digest
 
-    def build_receipt(self, index: int, body: bytes) -> Receipt:
+    def build_receipt(self, index: int, body: bytes, proof: BlockProof) -> Receipt:
         block = self._block
         has_body = index < len(self._block.bodies)
         paths = self._body_path(index) if has_body else (), self._outcome_path(index)
         findings = block.findings[index] if has_body and block.findings else b""
         item = build_bundle_item(block.outcomes[index], *paths, findings)
-        return build_receipt(body, self.proof, item)
+        return build_receipt(body, proof, item)
 
 
 def _missing_block_error() -> Refused:

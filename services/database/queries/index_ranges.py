@@ -6,6 +6,7 @@ reason, payer and payee.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
 from typing import Any, Final
 
 from sqlalchemy import (
@@ -14,6 +15,7 @@ from sqlalchemy import (
     Select,
     and_,
     any_,
+    bindparam,
     case,
     func,
     literal_column,
@@ -30,7 +32,7 @@ from tallystick.services.database.queries.index_scan import IndexRange
 from tallystick.services.database.queries.name_lookup import asset_exists, lookup_asset_number
 from tallystick.services.database.queries.periods import height_expression
 from tallystick.services.database.read_snapshot import ReadSnapshot
-from tallystick.services.database.tables.ledger import ATTEST, NO_ASSET, REMOVAL_KINDS
+from tallystick.services.database.tables.ledger import ATTEST, NO_ASSET, REMOVAL_KINDS, Tables
 
 Conditions = Sequence[ColumnElement[bool]]
 ISSUE: Final = NUMBER_BY_KIND[Issue]
@@ -121,7 +123,7 @@ def payment_index_range(
     each row.
     """
     payments = snapshot.tables.payments
-    query = _select_payment_rows(snapshot, payments, payments.c.payer.label("side"))
+    query = _select_payments(snapshot.tables)
     return IndexRange(
         statement=query.where(*index_conditions, *conditions),
         scanned_positions=select(payments.c.position).where(*index_conditions),
@@ -129,6 +131,18 @@ def payment_index_range(
         is_filtered=bool(conditions),
         is_scattered=bool(index_conditions),
     )
+
+
+@lru_cache(maxsize=4)
+def select_legs_at(tables: Tables) -> Select[Any]:
+    """Build the query for the legs of the payments at the parameter `positions`."""
+    payments = tables.payments.c
+    is_listed = payments.position.in_(bindparam("positions", expanding=True))
+    return _select_payments(tables).where(is_listed).order_by(payments.leg)
+
+
+def _select_payments(tables: Tables) -> Select[Any]:
+    return _select_payment_rows(tables, tables.payments, tables.payments.c.payer.label("side"))
 
 
 def payment_side_index_range(
@@ -166,7 +180,7 @@ def payment_side_index_range(
         balance.scalar_subquery().label("balance_minor"),
     )
     return IndexRange(
-        statement=_select_payment_rows(snapshot, snapshot.tables.payments, *columns).where(
+        statement=_select_payment_rows(snapshot.tables, snapshot.tables.payments, *columns).where(
             *index_conditions, payments.asset.is_not(None), has_entry, *conditions
         ),
         scanned_positions=select(payments.position).where(*index_conditions),
@@ -256,14 +270,13 @@ def _select_entry_rows(snapshot: ReadSnapshot, source: FromClause) -> Select[Any
         entries.amount_minor.label("moved_minor"),
         entries.balance_minor,
     )
-    return _select_payment_rows(snapshot, source, *columns)
+    return _select_payment_rows(snapshot.tables, source, *columns)
 
 
 def _select_payment_rows(
-    snapshot: ReadSnapshot, source: FromClause, *extra_columns: ColumnElement[Any]
+    tables: Tables, source: FromClause, *extra_columns: ColumnElement[Any]
 ) -> Select[Any]:
-    payments = snapshot.tables.payments.c
-    blocks = snapshot.tables.blocks
+    payments, blocks = tables.payments.c, tables.blocks
     return select(
         payments.position,
         payments.kind,

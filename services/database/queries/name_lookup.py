@@ -79,10 +79,9 @@ def lookup_account_number(snapshot: ReadSnapshot, account: bytes) -> int:
 
 def lookup_account_bank(snapshot: ReadSnapshot, account: bytes) -> int | None:
     """Return the id of the account's bank, or None if the account does not exist."""
-    accounts = snapshot.tables.accounts.c
-    return snapshot.connection.execute(
-        select(accounts.participant).where(accounts.account == account)
-    ).scalar()
+    columns = "account", "participant"
+    rows = read_rows(snapshot.connection, snapshot.tables.accounts, columns, [account])
+    return rows[0].participant if rows else None
 
 
 def require_readable_account(snapshot: ReadSnapshot, viewer: Viewer, account: bytes) -> int:

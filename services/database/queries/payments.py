@@ -7,7 +7,7 @@ viewer's accounts, which feed event streams and webhooks.
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from sqlalchemy import ColumnElement, Select, or_, select
+from sqlalchemy import ColumnElement, Row, Select, or_, select
 
 from tallystick.network.proofs.outcome_checks import ID_NOT_CONSUMED_REASONS
 from tallystick.network.proofs.receipts import Status
@@ -15,7 +15,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.database.blocks.decoded_transactions import INSTRUCTION, SEIZE
-from tallystick.services.database.cursor import LedgerPosition, decode_position
+from tallystick.services.database.cursor import LedgerPosition
 from tallystick.services.database.queries.account_history import (
     build_index_ranges,
     read_customer_entries,
@@ -41,6 +41,7 @@ from tallystick.services.database.queries.index_ranges import (
     list_distinct_reasons,
     payment_index_range,
     payment_side_index_range,
+    select_legs_at,
     settled_condition,
     unsettled_condition,
 )
@@ -214,11 +215,13 @@ def get_payment_legs(
     guessed, so a lookup by id on an account that the viewer may not read raises FOREIGN_ACCOUNT
     whether or not the id was used, and NOT_READY if it may have been used in a gap.
     """
-    rows = snapshot.connection.execute(_select_payment(snapshot, locator)).all()
-    if rows and not isinstance(locator, LedgerPosition) and rows[0].kind in (INSTRUCTION, SEIZE):
-        # A lookup by id returns one row, but these kinds can have several.
-        position = decode_position(rows[0].position)
-        rows = snapshot.connection.execute(_select_payment(snapshot, position)).all()
+    if isinstance(locator, LedgerPosition):
+        rows = _read_legs(snapshot, [locator.position])
+    else:
+        rows = snapshot.connection.execute(_select_payment_by_id(snapshot, *locator)).all()
+        if rows and rows[0].kind in (INSTRUCTION, SEIZE):
+            # A lookup by id returns one row, but these kinds can have several.
+            rows = _read_legs(snapshot, [rows[0].position])
     legs = build_payments(snapshot, viewer, rows)
     is_unused = not legs or (bool(snapshot.gaps) and legs[0].reason in ID_NOT_CONSUMED_REASONS)
     if is_unused and not isinstance(locator, LedgerPosition):
@@ -237,23 +240,20 @@ def load_legs_at(
     """Return the legs that the viewer may see at each of these positions, in order."""
     if not positions:
         return {}
-    statement = payment_index_range(snapshot, (), ()).statement
-    payments = snapshot.tables.payments.c
     legs = dict[int, list[IndexedPayment]]()
-    query = statement.where(payments.position.in_(sorted(positions))).order_by(payments.leg)
-    for leg in build_payments(snapshot, viewer, snapshot.connection.execute(query).all()):
+    for leg in build_payments(snapshot, viewer, _read_legs(snapshot, sorted(positions))):
         legs.setdefault(leg.place.position, []).append(leg)
     return legs
 
 
-def _select_payment(
-    snapshot: ReadSnapshot, locator: LedgerPosition | tuple[bytes, bytes]
-) -> Select[Any]:
+def _read_legs(snapshot: ReadSnapshot, positions: Sequence[int]) -> Sequence[Row[Any]]:
+    query = select_legs_at(snapshot.tables)
+    return snapshot.connection.execute(query, {"positions": positions}).all()
+
+
+def _select_payment_by_id(snapshot: ReadSnapshot, account: bytes, payment_id: bytes) -> Select[Any]:
     statement = payment_index_range(snapshot, (), ()).statement
     columns = snapshot.tables.payments.c
-    if isinstance(locator, LedgerPosition):
-        return statement.where(columns.position == locator.position).order_by(columns.leg)
-    account, payment_id = locator
     did_not_use_id = columns.reason.in_([reason.number for reason in ID_NOT_CONSUMED_REASONS])
     return (
         statement.where(

@@ -1,6 +1,8 @@
 """The stored block records are enough to build any receipt at any later time."""
 
+import zlib
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from sqlalchemy import Connection
@@ -8,6 +10,7 @@ from sqlalchemy import Connection
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
+from tallystick.services.database.blocks import receipts
 from tallystick.services.database.blocks.block_ranges import load_blocks_from, store_ranges
 from tallystick.services.database.blocks.receipts import ReceiptBuilder, build_receipt_at
 from tallystick.services.database.cursor import LedgerPosition
@@ -32,10 +35,10 @@ async def test_every_stored_receipt_verifies(tmp_path: Path) -> None:
     database = await store_ledger(tmp_path / "books.sqlite", ledger)
 
     def verify_all_receipts(connection: Connection) -> int:
-        receipts, verifier, count = ReceiptBuilder(connection), Verifier(ledger.genesis), 0
+        builder, verifier, count = ReceiptBuilder(connection), Verifier(ledger.genesis), 0
         for block in ledger.blocks:
             for index, raw in enumerate(block.bodies):
-                receipt = receipts.build_receipt(LedgerPosition(block.header.height, index))
+                receipt = builder.build_receipt(LedgerPosition(block.header.height, index))
                 assert receipt.transaction == raw
                 verdict = verifier.receipt(receipt)
                 assert verdict.ok, verdict
@@ -43,6 +46,21 @@ async def test_every_stored_receipt_verifies(tmp_path: Path) -> None:
         return count
 
     assert await database.read(verify_all_receipts) > 100
+    await database.close()
+
+
+async def test_separate_receipts_of_a_block_decode_and_hash_it_once(tmp_path, monkeypatch) -> None:
+    ledger = build_random_ledger(47, blocks=3, payments=30, customer_count=3)
+    database = await store_ledger(tmp_path / "books.sqlite", ledger)
+    block = max(ledger.blocks, key=lambda block: len(block.bodies))
+    monkeypatch.setattr(zlib, "decompress", decompress := Mock(wraps=zlib.decompress))
+    monkeypatch.setattr(receipts, "Tree", build_tree := Mock(wraps=receipts.Tree))
+    for index, body in enumerate(block.bodies):
+        receipt = await database.read(build_receipt_at, LedgerPosition(block.header.height, index))
+        assert receipt.transaction == body
+        assert Verifier(ledger.genesis).receipt(receipt).ok
+    assert len(block.bodies) > 10
+    assert (decompress.call_count, build_tree.call_count) == (1, 2)
     await database.close()
 
 
