@@ -62,7 +62,7 @@ def find_customers(site: Site, size: int) -> int:
     ibans, browser = site.import_customers(size), site.sign_in("payees")
     with site.stopwatch:
         body = fetch(browser, "/v1/payees/find", {"texts": ibans})
-    return sum(site.payer in str(found) for found in json.loads(body)["found"])
+    return sum(site.settlement_account in str(found) for found in json.loads(body)["found"])
 
 
 @ROUTES.add(cases.ISO_MESSAGES)

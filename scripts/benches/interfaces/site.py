@@ -82,13 +82,17 @@ class Site:
         """Return a file of new customers, and their IBANs."""
         numbers = list(islice(self._customer_numbers, size))
         file = self.folder / "customers.csv"
-        write_customers(file, range(numbers[0], numbers[-1] + 1), self.payer)
+        write_customers(file, range(numbers[0], numbers[-1] + 1), self.settlement_account)
         return file, [build_person(AGED, number).iban for number in numbers]
 
     def import_customers(self, size: int) -> list[str]:
         file, ibans = self.write_customers(size)
         self.run("payees", "import", str(file), "--as=payees")
         return ibans
+
+    @cached_property
+    def settlement_account(self) -> str:
+        return self._connect(self.bank, self.bank.name).account.hex()
 
     @cached_property
     def _other_bank(self) -> BlockingWallet:

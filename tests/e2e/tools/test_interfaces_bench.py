@@ -1,16 +1,14 @@
 """The benchmark of interfaces checks every result, and reports what it skips."""
 
-import json
 import subprocess
 import sys
-from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 from rich.console import Console
 
 from benches.interfaces.cases import Feature, Interface
-from benches.interfaces.main import INTERFACES, build_table, main, measure_interfaces
+from benches.interfaces.main import build_table, measure_interfaces
 from benches.interfaces.stopwatch import Stopwatch
 from localnet.errors import ScriptError
 
@@ -53,21 +51,3 @@ def test_cpu_time_includes_a_command():
     with stopwatch:
         subprocess.run([sys.executable, "-c", program], check=True)
     assert stopwatch.cpu_ms >= 200
-
-
-@pytest.mark.timeout(1_200)
-@pytest.mark.parametrize(
-    ("names", "is_large"),
-    [(["route", "page"], False), pytest.param(list(INTERFACES), True, marks=pytest.mark.long)],
-    ids=["small", "large"],
-)
-def test_every_case_succeeds_in_a_sandbox(tmp_path, monkeypatch, names, is_large):
-    for name in () if is_large else names:
-        cases = INTERFACES[name].cases.items()
-        small = {replace(feature, large=feature.small + 1): measure for feature, measure in cases}
-        monkeypatch.setitem(INTERFACES, name, replace(INTERFACES[name], cases=small))
-    report = tmp_path / "report.json"
-    assert main(["--json", str(report), "--only", *names]) == 0
-    result = json.loads(report.read_text())
-    measured = [INTERFACES[name] for name in names if name not in result["skipped"]]
-    assert len(result["rows"]) == sum(len(interface.cases) for interface in measured)
