@@ -106,22 +106,26 @@ def import_list(site: Site, size: int) -> int:
 
 @COMMANDS.add(cases.SCREENING)
 def screen_name(site: Site, size: int) -> int:
-    name = _write_list(site, size)[-1]
-    entry_count = _import_list(site)
+    """Search the lists that are in force, which have at least `size` entries."""
+    if (missing := size - len(site.listed_names)) > 0:
+        _write_list(site, missing)
+        _import_list(site)
+    entry_id, name = list(site.listed_names.items())[size - 1]
     arguments = "fraud", "screening", "check", name, *_FRAUD
     with site.stopwatch:
         output = run_tallystick(site.folder, *arguments, exit_codes=[_EXIT_HIT]).stdout
-    return entry_count if f"NK-{size - 1}-" in output else 0
+    return size if entry_id in output else 0
 
 
-def _write_list(site: Site, size: int) -> list[str]:
+def _write_list(site: Site, size: int) -> None:
     rng = Random()
-    names = [build_listed_name(rng) for _ in range(size)]
-    rows = (f"NK-{number}-{token_hex(4)},Person,{name},\n" for number, name in enumerate(names))
+    names = {f"NK-{token_hex(6)}": build_listed_name(rng) for _ in range(size)}
+    rows = (f"{entry_id},Person,{name},\n" for entry_id, name in names.items())
     (site.folder / "list.csv").write_text("id,schema,name,aliases\n" + "".join(rows))
-    return names
+    site.listed_names |= names
 
 
 def _import_list(site: Site) -> int:
-    source = "opensanctions", "list.csv", "--name=bench", "--force"
+    """Import the file as a new list. A replaced list keeps its entries until reviewers sign."""
+    source = "opensanctions", "list.csv", f"--name=bench-{token_hex(4)}"
     return int(site.run("fraud", "screening", "import", *source, *_FRAUD)["entries"])

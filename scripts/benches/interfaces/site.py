@@ -39,6 +39,8 @@ class Site:
         self.payer = sandbox.own.locate_wallet_file("alice", "account").read_text()
         self.payee = sandbox.other.locate_wallet_file("bob", "account").read_text()
         self.alice = self._connect(sandbox.own, "alice", self.payer)
+        self.listed_names: dict[str, str] = {}
+        """The entries of the sanctions lists that the cases have written, by id."""
         self._customer_numbers = count(Random().randrange(10**9))
 
     def run(self, *arguments: str) -> Any:
