@@ -23,6 +23,8 @@ export { verifyPaymentProof as verdictOf } from "./verdict.js";
 /** Time limits for the TCP and TLS handshakes, and for a whole request including them. */
 const CONNECT_TIMEOUT_MS = 10_000;
 const RESPONSE_TIMEOUT_MS = 30_000;
+/** The number of connections to each server. Further requests wait, within their time limit. */
+const CONNECTIONS_MAX = 64;
 const RESPONSE_BYTES_MAX = 16 * 1024 * 1024;
 const SCRYPT_BYTES_MAX = 1024 ** 3;
 
@@ -98,7 +100,7 @@ function selectBooksEndpoints({ books, book_shards: shards }, token) {
  * data is sent.
  */
 function createPinnedTransport({ name, url, tls_key_hash: pinnedKeyHash }, token) {
-  const agent = new Agent({ keepAlive: true, maxSockets: 8 });
+  const agent = new Agent({ keepAlive: true, maxSockets: CONNECTIONS_MAX });
   agent.createConnection = (options, done) => {
     const socket = connect({ ...options, rejectUnauthorized: false, minVersion: "TLSv1.3" });
     const onTimeout = () => socket.destroy(new Error(`${name} did not complete the TLS handshake`));
@@ -117,11 +119,11 @@ function createPinnedTransport({ name, url, tls_key_hash: pinnedKeyHash }, token
     });
   };
   const headers = { Authorization: `Bearer ${token}`, "Tallystick-Level": String(CLIENT_LEVEL) };
-  return (method, path, body, abortSignal) => {
-    let timer;
-    return new Promise((resolve, reject) => {
+  const send = (method, path, body, timeoutSignal) =>
+    new Promise((resolve, reject) => {
       let sent = false;
       const fail = (error) => reject(Object.assign(error, { sent }));
+      if (timeoutSignal.aborted) return fail(timeoutSignal.reason);
       const requestHeaders =
         body === null
           ? headers
@@ -139,19 +141,45 @@ function createPinnedTransport({ name, url, tls_key_hash: pinnedKeyHash }, token
         );
         response.on("error", fail);
       });
-      timer = setTimeout(() => {
+      timeoutSignal.addEventListener("abort", () => {
         clientRequest.destroy();
-        fail(new Error(`${name} did not respond within ${RESPONSE_TIMEOUT_MS / 1000} s`));
-      }, RESPONSE_TIMEOUT_MS);
-      // An abandoned request runs on, so that its connection can be reused.
-      abortSignal?.addEventListener("abort", () => timer.unref());
+        fail(timeoutSignal.reason);
+      });
       clientRequest.on("socket", (socket) => {
         sent = true;
         socket.unref();
       });
       clientRequest.on("error", fail);
       clientRequest.end(body ?? undefined);
+    });
+  // The agent does not count a connection until its key is checked, so it cannot enforce its limit.
+  const runInTurn = limitConcurrency(CONNECTIONS_MAX);
+  return (method, path, body, abortSignal) => {
+    const timeout = new AbortController();
+    const onTimeout = () => timeout.abort(new Error(`${name} did not respond within ${RESPONSE_TIMEOUT_MS / 1000} s`));
+    const timer = setTimeout(onTimeout, RESPONSE_TIMEOUT_MS);
+    // An abandoned request runs on if it has begun, so that its connection can be reused.
+    abortSignal?.addEventListener("abort", () => timer.unref());
+    return runInTurn(() => {
+      if (abortSignal?.aborted) throw Object.assign(new Error(`the request to ${name} was abandoned`), { sent: false });
+      return send(method, path, body, timeout.signal);
     }).finally(() => clearTimeout(timer));
+  };
+}
+
+/** Returns a function that runs asynchronous tasks in order, at most `runningMax` at a time. */
+function limitConcurrency(runningMax) {
+  const waiting = [];
+  let runningCount = 0;
+  return async (task) => {
+    if (runningCount < runningMax) runningCount++;
+    else await new Promise((resolve) => waiting.push(resolve));
+    try {
+      return await task();
+    } finally {
+      if (waiting.length > 0) waiting.shift()();
+      else runningCount--;
+    }
   };
 }
 
