@@ -21,9 +21,9 @@ class Feature:
     large: int
 
 
-PAY: Final = Feature("payments, in turn", 1, 50)
+PAY: Final = Feature("payments, in turn", 1, 30)
 PAY_TOGETHER: Final = Feature("payments, together", 1, 500)
-PAY_REQUEST: Final = Feature("requests paid", 1, 50)
+PAY_REQUEST: Final = Feature("requests paid", 1, 30)
 BALANCE: Final = Feature("balance reads", 1, 50)
 VERIFY: Final = Feature("receipts verified", 1, 50)
 HISTORY: Final = Feature("history entries", 10, 1_000)
@@ -37,7 +37,7 @@ LIST_IMPORT: Final = Feature("list entries imported", 10, 5_000)
 SCREENING: Final = Feature("list entries searched", 10, 5_000)
 ISO_MESSAGES: Final = Feature("pacs.008, in turn", 1, 20)
 ISO_FILE: Final = Feature("pain.001 payments", 1, 300)
-STAFF_PAGES: Final = Feature("rounds of staff pages", 1, 10)
+STAFF_PAGES: Final = Feature("rounds of staff pages", 1, 5)
 
 
 @dataclass(frozen=True, slots=True)
