@@ -19,6 +19,7 @@ from tallystick.common.token_copies import derive_node_token
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.json_format import receipt_from_bytes, receipt_to_bytes
 from tallystick.network.proofs.verifier import verify_receipt
+from tallystick.network.transport.tls import create_tls_identity
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.server.http.client_levels import read_client_protocol_level
 from tallystick.testing import RunningNetwork
@@ -538,6 +539,34 @@ def test_unknown_transaction_type_is_not_treated_as_payment(app: Path) -> None:
     (app / "later.js").write_text(UNKNOWN_TYPE_SCRIPT)
     args = receipt.outcome.account.hex(), receipt.outcome.id.hex(), "11" * 20
     assert json.loads(run_command("node", "later.js", *args, folder=app)) == [True, "0", "ID_TAKEN"]
+
+
+BURST_SCRIPT = """
+import { once } from "node:events";
+import { readFileSync, writeFileSync } from "node:fs";
+import { createServer } from "node:https";
+import { open } from "tallystick";
+const identity = { key: readFileSync("burst.key"), cert: readFileSync("burst.crt") };
+const server = createServer(identity, (_, response) => response.writeHead(404).end("{}"));
+let [connections, requests] = [0, 0];
+server.on("connection", () => connections++).on("request", () => requests++);
+await once(server.listen(0, "127.0.0.1"), "listening");
+const endpoint = { name: "node", url: `https://127.0.0.1:${server.address().port}`, tls_key_hash: process.argv[2] };
+writeFileSync("burst.json", JSON.stringify({ genesis: "burst-genesis.json", endpoints: [endpoint] }));
+const bank = await open("burst.json", { secret: "07".repeat(32), account: "11".repeat(20) });
+await Promise.allSettled(Array.from({ length: 200 }, (_, number) => bank.outcomeOf(`id-${number}`)));
+console.log(JSON.stringify({ connections, requests }));
+server.close();
+"""
+
+
+def test_concurrent_calls_share_a_limited_number_of_connections(app: Path) -> None:
+    key_hash = create_tls_identity("node", app / "burst.key", app / "burst.crt")
+    (app / "burst-genesis.json").write_bytes(genesis_to_json(ExampleNetwork().genesis))
+    (app / "burst.js").write_text(BURST_SCRIPT)
+    counts = json.loads(run_command("node", "burst.js", key_hash.hex(), folder=app))
+    assert counts["requests"] == 200
+    assert counts["connections"] <= 64
 
 
 def test_package_includes_licenses_of_bundled_libraries(app: Path) -> None:
