@@ -31,14 +31,16 @@ BODY_BYTES_MAX: Final = 100_000_000
 class Site:
     """Alice of bank-a pays Bob of bank-b."""
 
-    def __init__(self, sandbox: Sandbox, resources: ExitStack, kafka_port: int) -> None:
-        self.sandbox, self.resources, self.kafka_port = sandbox, resources, kafka_port
+    def __init__(self, sandbox: Sandbox, resources: ExitStack) -> None:
+        self.sandbox, self.resources = sandbox, resources
         self.bank, self.folder = sandbox.own, sandbox.own.folder
         self.stopwatch = Stopwatch()
         self.year = str(datetime.now(UTC).year)
         self.payer = sandbox.own.locate_wallet_file("alice", "account").read_text()
         self.payee = sandbox.other.locate_wallet_file("bob", "account").read_text()
         self.alice = self._connect(sandbox.own, "alice", self.payer)
+        self.listed_names: dict[str, str] = {}
+        """The entries of the sanctions lists that the cases have written, by id."""
         self._customer_numbers = count(Random().randrange(10**9))
 
     def run(self, *arguments: str) -> Any:
@@ -82,13 +84,17 @@ class Site:
         """Return a file of new customers, and their IBANs."""
         numbers = list(islice(self._customer_numbers, size))
         file = self.folder / "customers.csv"
-        write_customers(file, range(numbers[0], numbers[-1] + 1), self.payer)
+        write_customers(file, range(numbers[0], numbers[-1] + 1), self.settlement_account)
         return file, [build_person(AGED, number).iban for number in numbers]
 
     def import_customers(self, size: int) -> list[str]:
         file, ibans = self.write_customers(size)
         self.run("payees", "import", str(file), "--as=payees")
         return ibans
+
+    @cached_property
+    def settlement_account(self) -> str:
+        return self._connect(self.bank, self.bank.name).account.hex()
 
     @cached_property
     def _other_bank(self) -> BlockingWallet:
