@@ -4,10 +4,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import Any, TypeVar
 
-from tallystick.contracts import Account
 from tallystick.contracts.aml.measures import MEASURES
 from tallystick.contracts.aml.rule_outcome import REJECT
-from tallystick.contracts.state import ASSET, Asset, asset_key
+from tallystick.contracts.state import ASSET, Account, Asset, asset_key
 from tallystick.network.proofs.bank_records import (
     BANKS_KEY,
     asset_terms_digest,

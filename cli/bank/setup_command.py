@@ -33,7 +33,7 @@ from tallystick.deploy.bank.reconciliation import (
 )
 from tallystick.deploy.bank.setup_run import Plan, SetupRun
 from tallystick.deploy.founding.party_folder import KeySigner
-from tallystick.deploy.upgrade.plan import UpgradePlan
+from tallystick.deploy.upgrade.consequences import UpgradePlan
 from tallystick.wallet.core.display_text import escape_controls
 
 Keystores = Annotated[

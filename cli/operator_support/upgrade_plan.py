@@ -1,14 +1,12 @@
 """The option and the text with which `bank setup` and `books migrate` confirm an upgrade."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import Annotated, Final
 
 import typer
 
+from tallystick.deploy.upgrade.consequences import UpgradePlan
 from tallystick.wallet.core.display_text import escape_controls
-
-if TYPE_CHECKING:
-    from tallystick.deploy.upgrade.plan import UpgradePlan
 
 EXIT_WAITING: Final = 3
 """The exit code of a command that waits for a confirmation, a signature or another bank."""
@@ -33,7 +31,7 @@ _REJECTIONS_HEADING: Final = (
 )
 
 
-def show_upgrade_plan(plan: "UpgradePlan", as_json: bool) -> None:
+def show_upgrade_plan(plan: UpgradePlan, as_json: bool) -> None:
     """Print the plan, to standard error if standard output is for JSON."""
     lines = ["Upgrade plan"]
     for heading, paragraphs in (
@@ -46,7 +44,7 @@ def show_upgrade_plan(plan: "UpgradePlan", as_json: bool) -> None:
     typer.echo("\n".join(map(escape_controls, (*lines, ""))), err=as_json)
 
 
-def build_upgrade_document(plan: "UpgradePlan | None") -> dict[str, Sequence[str]] | None:
+def build_upgrade_document(plan: UpgradePlan | None) -> dict[str, Sequence[str]] | None:
     if plan is None:
         return None
     return {

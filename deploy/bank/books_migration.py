@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tallystick.common.atomic_files import check_writable
 from tallystick.deploy.bank.database_move import write_url
-from tallystick.deploy.upgrade.plan import UpgradePlan
+from tallystick.deploy.upgrade.consequences import UpgradePlan
 from tallystick.deploy.upgrade.standalone import migrate_standalone_bank
 from tallystick.services.books.backup.key_move import plan_key_move
 from tallystick.services.personal_data.key_location import key_database_url

@@ -16,7 +16,7 @@ from tallystick.deploy.bank.upgrade_step import (
     plan_bank_upgrade,
 )
 from tallystick.deploy.founding.party_folder import KeySigner, PasswordPrompt
-from tallystick.deploy.upgrade.plan import UpgradePlan
+from tallystick.deploy.upgrade.consequences import UpgradePlan
 from tallystick.wallet.errors import WalletError
 
 SetupStatus = Literal[

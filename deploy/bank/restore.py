@@ -39,7 +39,7 @@ from tallystick.deploy.bank.services import RESERVE, find_bank_folder, list_serv
 from tallystick.deploy.bank.setup_run import Plan, SetupRun
 from tallystick.deploy.doctor.findings import Finding, error_finding, warning_finding
 from tallystick.deploy.founding.party_folder import KeySigner
-from tallystick.deploy.upgrade.plan import UpgradePlan
+from tallystick.deploy.upgrade.consequences import UpgradePlan
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.books.backup.restoration import RestoreResult, RestoreSource
 from tallystick.services.compliance.restores.witness import reinstate_remembered_stops

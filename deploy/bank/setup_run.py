@@ -34,8 +34,8 @@ from tallystick.deploy.bank.setup_approval import SetupApproval, Step
 from tallystick.deploy.bank.setup_context import Change, SetupContext, read_state
 from tallystick.deploy.bank.signing_setup import plan_signed_screening
 from tallystick.deploy.compliance.fraud_folder import record_opened_account
+from tallystick.deploy.founding.party_config import is_joining
 from tallystick.deploy.founding.party_folder import KeySigner, PartyFolder, PasswordPrompt
-from tallystick.deploy.founding.party_launch import is_joining, prepare_for_setup
 from tallystick.network.proofs.governance_records import ACCOUNT_OPENER, SETTLEMENT_ACCOUNT
 from tallystick.network.wire.transactions import Attest, ChangePolicy, ReplaceKeys, SetSigningLimits
 from tallystick.services.iso.interbank.bank_file import BankFile
@@ -109,6 +109,8 @@ async def open_setup(
         except BlockingIOError:
             raise OperationalError(f"another `bank setup` is running in {folder.path}") from None
         if finishes_launch and not folder.is_set_up:
+            from tallystick.deploy.founding.party_launch import prepare_for_setup  # imports a node
+
             await prepare_for_setup(party, report)
         token = token_renewal.read_setup_token(party)
         async with Wallet(folder.path, token=token, timeouts=_TIMEOUTS) as wallet:

@@ -4,7 +4,7 @@ from tallystick.common.path_checks import find_paths, path_exists
 from tallystick.deploy.bank.services import list_services
 from tallystick.deploy.bank.setup_run import Plan
 from tallystick.deploy.bank.store_setup import Store
-from tallystick.deploy.upgrade.plan import UpgradePlan, plan_upgrade, plan_upgrade_without_database
+from tallystick.deploy.upgrade.consequences import UpgradePlan
 from tallystick.deploy.upgrade.text_files import check_text_files
 from tallystick.server.config import ConfigError
 from tallystick.services.database.read_snapshot import Books
@@ -23,12 +23,15 @@ async def plan_bank_upgrade(store: Store) -> UpgradePlan | None:
         return None
     check_text_files([context.file.path, *find_paths(context.folder.path, "*/*.toml")])
     gateway = load_unconfirmed_config(context.folder.gateway_config)
-    if not store.is_ready:
-        return plan_upgrade_without_database(gateway) if find_missing_switches(gateway) else None
-    if not (await store.database.write(is_confirmation_due) or find_missing_switches(gateway)):
+    is_due = store.is_ready and await store.database.write(is_confirmation_due)
+    if not is_due and not find_missing_switches(gateway):
         return None
+    from tallystick.deploy.upgrade import plan  # imports much of the gateway
+
+    if not store.is_ready:
+        return plan.plan_upgrade_without_database(gateway)
     with require_primary():
-        return await plan_upgrade(context.wallet, _open_books(store), gateway, context.bank)
+        return await plan.plan_upgrade(context.wallet, _open_books(store), gateway, context.bank)
 
 
 def check_bank_upgrade(store: Store, upgrade: UpgradePlan, plan: Plan) -> None:

@@ -60,6 +60,11 @@ Endpoint = Mapping[str, object]
 """An entry of network.json."""
 
 
+def is_joining(party: PartyFolder) -> bool:
+    """Return whether the party is no founder, and has not finished its launch."""
+    return not path_exists(party.launch_marker) and read_own_founding(party) is None
+
+
 def read_own_founding(folder: PartyFolder) -> Founding | None:
     """Return the founding that the party took part in, or None if it joined later."""
     path = folder.path / _FOUNDING_FILE

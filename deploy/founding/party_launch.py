@@ -69,17 +69,12 @@ def launch_party(
     return asyncio.run(_run_launch(party, launch, options, report))
 
 
-def is_joining(party: PartyFolder) -> bool:
-    """Return whether the party is no founder, and has not finished its launch."""
-    return not path_exists(party.launch_marker) and party_config.read_own_founding(party) is None
-
-
 async def prepare_for_setup(party: PartyFolder, report: Callable[[str], None]) -> None:
     """Start the node of a bank that has just joined, and wait until it can send transactions.
 
     Set-up then replaces the bank's seed with its other steps, so the root keys can be offline.
     """
-    if not is_joining(party):
+    if not party_config.is_joining(party):
         return
     limit_logging_to_errors()
     launch = Launch(party, None, party.path, start_only=False, replaces_seed=False)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
-from tallystick.deploy.upgrade.plan import UpgradePlan
+from tallystick.deploy.upgrade.consequences import UpgradePlan
 from tallystick.deploy.upgrade.unread_rejections import list_unread_rejections
 from tallystick.services.books.app.migration import migrate_open_databases
 from tallystick.services.database.migration_runner import (

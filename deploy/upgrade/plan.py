@@ -4,12 +4,11 @@ Planning only reads, so it can run beside the previous release's services.
 """
 
 import asyncio
-from dataclasses import dataclass
-from pathlib import Path
 from typing import Final
 
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.upgrade.connections import check_optional_connections
+from tallystick.deploy.upgrade.consequences import UpgradePlan
 from tallystick.deploy.upgrade.exposed_credentials import describe_exposed_credentials
 from tallystick.deploy.upgrade.old_ledger_state import describe_old_ledger_state
 from tallystick.deploy.upgrade.plain_messages import describe_plain_messages
@@ -94,18 +93,6 @@ HUB_CHANGES: Final = (
     'payment_id = "txid" no longer refuses a payment with a UETR.',
 )
 """What this release changes for every payment hub. The changelog has the same table."""
-
-
-@dataclass(frozen=True, slots=True)
-class UpgradePlan:
-    """The consequences of an upgrade, each as a paragraph for the operator."""
-
-    hub_changes: list[str]
-    rejections: list[str]
-    """The ids of the rejections that the hub has not taken."""
-    follow_up: list[str]
-    """What else needs attention, such as ledger state from older protocol levels."""
-    gateway_folder: Path
 
 
 async def plan_upgrade(

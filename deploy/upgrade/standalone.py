@@ -6,7 +6,8 @@ from pathlib import Path
 
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.upgrade.confirmation import confirm_upgrade
-from tallystick.deploy.upgrade.plan import UpgradePlan, plan_upgrade
+from tallystick.deploy.upgrade.consequences import UpgradePlan
+from tallystick.deploy.upgrade.plan import plan_upgrade
 from tallystick.deploy.upgrade.screening_gaps import describe_screening_gaps
 from tallystick.deploy.upgrade.text_files import check_text_files
 from tallystick.network.wire.ids import ParticipantId

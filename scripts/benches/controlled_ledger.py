@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Final, TypeAlias
 
 from benches.crafted_ledger import build_level_records, finalize_block
-from tallystick.contracts import Account, BlockResult
 from tallystick.contracts.aml.control_state import (
     RECEIVED,
     SENT,
@@ -22,6 +21,7 @@ from tallystick.contracts.aml.control_state import (
 )
 from tallystick.contracts.aml.counters import SLOT_MS
 from tallystick.contracts.protocol_levels import NEWEST
+from tallystick.contracts.state import Account, BlockResult
 from tallystick.network.proofs.control_records import (
     POLICY_RECORD,
     PolicyRecord,

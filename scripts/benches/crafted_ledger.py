@@ -15,7 +15,6 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from tallystick.common.errors import require_present
-from tallystick.contracts import Account, BlockResult, work_of
 from tallystick.contracts.aml.control_state import (
     HELD,
     RECEIVED,
@@ -25,8 +24,9 @@ from tallystick.contracts.aml.control_state import (
 )
 from tallystick.contracts.aml.counters import SLOT_MS
 from tallystick.contracts.aml.rolling_window import Window, hours_since_epoch
+from tallystick.contracts.execution_cost import work_of
 from tallystick.contracts.protocol_levels import LEVELS
-from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
+from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, Account, BlockResult
 from tallystick.contracts.upgrade import build_upgrade_records
 from tallystick.network.proofs.control_records import (
     POLICY_RECORD,

@@ -10,10 +10,10 @@ from typing import Final, NamedTuple
 
 from tallystick.common.errors import invariant
 from tallystick.common.time_units import DAY_MS
-from tallystick.contracts import Account, BlockInput, BlockResult, execute_block
 from tallystick.contracts.genesis_state import build_genesis_state
 from tallystick.contracts.protocol_levels import LEVELS, NEWEST
-from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
+from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, Account, BlockInput, BlockResult
+from tallystick.contracts.state_machine import execute_block
 from tallystick.contracts.upgrade import build_upgrade_records
 from tallystick.network.wire import bounds
 from tallystick.network.wire.bank_directory import Banks

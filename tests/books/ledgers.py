@@ -19,12 +19,12 @@ from random import Random
 from typing import Any, Final
 
 from tallystick.common.errors import require_present
-from tallystick.contracts import Account
 from tallystick.contracts.protocol_levels import (
     LEVELS,
     NEWEST,
     level_digest,
 )
+from tallystick.contracts.state import Account
 from tallystick.network.proofs.governance_records import RULES_KEY, Limit, decode_limits
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.receipts import OUTCOME, Outcome

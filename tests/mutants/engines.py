@@ -27,7 +27,8 @@ from tallystick.consensus.raft import (
 from tallystick.consensus.raft.log import Entry
 from tallystick.consensus.raft.messages import AppendEntries, AppendReject
 from tallystick.consensus.raft.state import RaftState
-from tallystick.contracts import authorization, check_block, state_machine
+from tallystick.contracts import authorization, state_machine
+from tallystick.contracts.state_machine import check_block
 from tallystick.network.wire.ids import Height, NodeId, View
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.ledger import ledger, schema

@@ -4,9 +4,9 @@ validity.
 
 import pytest
 
-from tallystick.contracts import check_block
 from tallystick.contracts.authorization import meets_threshold
 from tallystick.contracts.state import BlockInput, StateReader
+from tallystick.contracts.state_machine import check_block
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.events import CheckedBody

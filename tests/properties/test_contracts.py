@@ -13,10 +13,10 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from tallystick.contracts import Account, check_block, execute_block
 from tallystick.contracts.aml.rolling_window import BUCKETS, Window
 from tallystick.contracts.protocol_levels import NEWEST
-from tallystick.contracts.state import ASSET, asset_key
+from tallystick.contracts.state import ASSET, Account, asset_key
+from tallystick.contracts.state_machine import check_block, execute_block
 from tallystick.network.proofs.receipts import Outcome
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.reason_codes import RejectReason

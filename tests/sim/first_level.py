@@ -8,9 +8,9 @@ this module makes `Ledger` honour such a name. Other networks are not affected.
 import re
 
 from tallystick.common.errors import require_present
-from tallystick.contracts import BlockResult, build_genesis_state
+from tallystick.contracts.genesis_state import build_genesis_state
 from tallystick.contracts.protocol_levels import LEVELS
-from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
+from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, BlockResult
 from tallystick.contracts.upgrade import build_upgrade_records
 from tallystick.network.proofs.control_records import CONTROLS_FROM, CONTROLS_FROM_KEY, ControlsFrom
 from tallystick.network.wire.genesis import Genesis

@@ -10,8 +10,8 @@ from typing import ClassVar
 
 from msgspec.structs import replace
 
-from tallystick.contracts import BlockResult
 from tallystick.contracts.aml.rule_outcome import HOLD
+from tallystick.contracts.state import BlockResult
 from tallystick.network.proofs.control_records import bank_role_key
 from tallystick.network.proofs.governance_records import (
     LIMITS,

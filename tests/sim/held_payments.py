@@ -13,8 +13,9 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from tallystick.contracts import BlockResult, state_machine
+from tallystick.contracts import state_machine
 from tallystick.contracts.protocol_levels import LEVELS
+from tallystick.contracts.state import BlockResult
 from tallystick.network.proofs.governance_records import (
     LIMITS,
     RULES_KEY,

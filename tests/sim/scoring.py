@@ -13,7 +13,7 @@ from random import Random
 from msgspec.structs import replace
 
 from tallystick.common.errors import require_present
-from tallystick.contracts import BlockResult
+from tallystick.contracts.state import BlockResult
 from tallystick.network.proofs.governance_records import (
     LIMITS,
     ROLE,

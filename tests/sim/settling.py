@@ -11,10 +11,10 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, ClassVar, cast
 
-from tallystick.contracts import Account, BlockResult
 from tallystick.contracts.aml.rule_outcome import HOLD, REPORT
 from tallystick.contracts.deadlines import id_reservation_ms
 from tallystick.contracts.protocol_levels import LEVEL_KEY, decode_level
+from tallystick.contracts.state import Account, BlockResult
 from tallystick.network.proofs.governance_records import role_key, setting_digest
 from tallystick.network.proofs.receipts import Outcome
 from tallystick.network.wire.genesis import Genesis

@@ -14,8 +14,7 @@ from hashlib import sha256
 import msgspec
 
 from tallystick.common.errors import require_present
-from tallystick.contracts import BlockResult
-from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, Account
+from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, Account, BlockResult
 from tallystick.network.proofs.expiry_windows import OPEN_WINDOW, WINDOWS_KEY, window_key
 from tallystick.network.proofs.state_map import StateMap, leaf_hash
 from tallystick.network.wire.digest import ZERO

@@ -11,14 +11,10 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from tallystick.common.errors import InvariantError, OperationalError, invariant, require_present
-from tallystick.contracts import (
-    BlockInput,
-    build_genesis_state,
-    check_block,
-    execute_block,
-    id_reservation_ms,
-)
-from tallystick.contracts.state import Account
+from tallystick.contracts.deadlines import id_reservation_ms
+from tallystick.contracts.genesis_state import build_genesis_state
+from tallystick.contracts.state import Account, BlockInput
+from tallystick.contracts.state_machine import check_block, execute_block
 from tallystick.network.proofs.control_records import CONTROLS_FROM_KEY
 from tallystick.network.proofs.merkle import Tree
 from tallystick.network.proofs.merkle import leaf_hash as tree_leaf

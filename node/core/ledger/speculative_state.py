@@ -12,8 +12,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from tallystick.common.errors import require_present
-from tallystick.contracts import BlockResult
-from tallystick.contracts.state import Account, decode_record
+from tallystick.contracts.state import Account, BlockResult, decode_record
 from tallystick.network.proofs.expiry_windows import OPEN_WINDOW, window_key
 from tallystick.network.proofs.merkle import Tree
 from tallystick.network.proofs.state_map import Layer as MapLayer

@@ -8,9 +8,8 @@ everything again at execution.
 from functools import partial
 from typing import Final
 
-from tallystick.contracts import find_deadline_error
 from tallystick.contracts.authorization import has_single_signer, meets_threshold
-from tallystick.contracts.deadlines import earliest_order_time_ms
+from tallystick.contracts.deadlines import earliest_order_time_ms, find_deadline_error
 from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, decode_level
 from tallystick.contracts.state import Account
 from tallystick.contracts.state_machine import allowed_transaction_types

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from tallystick.common.errors import InvariantError
 from tallystick.consensus import engine_api
-from tallystick.contracts import get_valid_deadline_range, id_reuse_cutoff_ms
+from tallystick.contracts.deadlines import get_valid_deadline_range, id_reuse_cutoff_ms
 from tallystick.contracts.execution_cost import work_of
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.block_time import WallClockTracker, choose_block_timestamp

@@ -21,7 +21,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from tallystick.common.errors import OperationalError, invariant
-from tallystick.contracts import id_reuse_cutoff_ms
+from tallystick.contracts.deadlines import id_reuse_cutoff_ms
 from tallystick.network.proofs.expiry_windows import WINDOWS_KEY, WINDOWS_MARK
 from tallystick.network.proofs.quorum_certificates import Certificate, Verify
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep

@@ -25,7 +25,7 @@ from typing import Final
 import msgspec
 
 from tallystick.common.errors import OperationalError, require_present
-from tallystick.contracts import id_reuse_cutoff_ms
+from tallystick.contracts.deadlines import id_reuse_cutoff_ms
 from tallystick.contracts.replay_protection import ID_NOT_CONSUMED_REASONS
 from tallystick.network.proofs.expiry_windows import WINDOWS_KEY, WINDOWS_MARK, window_start
 from tallystick.network.proofs.merkle import merkle_root

@@ -18,7 +18,7 @@ from msgspec import Struct
 from tallystick.common.atomic_files import sync_folder
 from tallystick.common.errors import OperationalError
 from tallystick.common.path_checks import path_exists
-from tallystick.contracts import id_reuse_cutoff_ms
+from tallystick.contracts.deadlines import id_reuse_cutoff_ms
 from tallystick.network.proofs.expiry_windows import WINDOWS_KEY, WINDOWS_MARK
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep

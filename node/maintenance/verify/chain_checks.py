@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from tallystick.common.errors import InvariantError, OperationalError
-from tallystick.contracts import id_reservation_ms
+from tallystick.contracts.deadlines import id_reservation_ms
 from tallystick.contracts.replay_protection import ID_NOT_CONSUMED_REASONS
 from tallystick.network.proofs.merkle import Peaks, merkle_root
 from tallystick.network.proofs.merkle import leaf_hash as tree_leaf

@@ -12,7 +12,6 @@ from sqlalchemy import Connection, func, insert, select
 from tallystick.common.errors import OperationalError
 from tallystick.contracts.authorization import ROOT_SERIAL, ROOT_TIER
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
-from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.storage.memory_store import MemoryStore
 from tallystick.services.database.generations.address_index import (
     assign_addresses,
@@ -68,6 +67,8 @@ def create_generation(connection: Connection, genesis: Genesis, number: int, sta
     """Create a new set of ledger-derived tables (a generation). It starts at height 0, with each
     bank's root account and the assets from the genesis document.
     """
+    from tallystick.node.core.ledger.ledger import Ledger  # loads the whole state machine
+
     tables = define_generation_tables(number)
     network_hash = genesis_hash(genesis)
     tables.metadata.create_all(connection)

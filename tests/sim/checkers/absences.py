@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from tallystick.contracts import id_reuse_cutoff_ms
+from tallystick.contracts.deadlines import id_reuse_cutoff_ms
 from tallystick.network.proofs.expiry_windows import WINDOWS_KEY, WINDOWS_MARK, window_start
 from tallystick.network.proofs.non_inclusion import NonInclusionProof, verify_absence
 from tallystick.network.wire.errors import Refused

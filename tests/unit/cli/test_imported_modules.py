@@ -20,7 +20,7 @@ main()
 """
 ON_DEMAND = "lightgbm scipy alembic sqlalchemy.orm"
 """Needed only for a trained model, a migration, or PostgreSQL."""
-NODE = "node.composition node.core.replica node.api.dependencies"
+NODE = "node.composition node.core.replica node.api.dependencies contracts.state_machine"
 SETUP = "deploy.bank.setup_run"
 GATEWAY = "services.iso.worker services.iso.ledger_access"
 
@@ -33,7 +33,11 @@ GATEWAY = "services.iso.worker services.iso.ledger_access"
             "",
             "structlog rich pygments sqlalchemy wallet.core.payment_file wallet.core.holiday_file",
         ),
-        ("bank setup", "", f"{ON_DEMAND} {NODE} {GATEWAY} numpy limits eth_keyfile"),
+        (
+            "bank setup",
+            "",
+            f"{ON_DEMAND} {NODE} {GATEWAY} deploy.upgrade.plan numpy limits eth_keyfile",
+        ),
         (
             "bank run",
             "deploy.bank.foreground",

@@ -6,9 +6,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from tallystick.contracts import execute_block
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.contracts.queue_book import PassReport
+from tallystick.contracts.state_machine import execute_block
 from tallystick.network.proofs.business_calendar import (
     CALENDAR_RECORD,
     NO_CALENDAR,

@@ -11,7 +11,7 @@ import sys
 
 from msgspec.structs import replace
 
-from tallystick.contracts import check_block, execute_block
+from tallystick.contracts.state_machine import check_block, execute_block
 from tallystick.network.proofs.receipts import OUTCOME
 from tallystick.network.wire.transactions import Transaction
 from tests.unit.contracts.ledger import (

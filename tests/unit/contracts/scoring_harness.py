@@ -1,6 +1,6 @@
 """A test ledger whose rules require fraud scores."""
 
-from tallystick.contracts import execute_block
+from tallystick.contracts.state_machine import execute_block
 from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS, Unit
 from tallystick.network.proofs.governance_records import (
     ROLE,

@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.common.errors import InvariantError
-from tallystick.contracts import check_block, execute_block
 from tallystick.contracts.replay_protection import WINDOWS_PER_BLOCK_MAX
+from tallystick.contracts.state_machine import check_block, execute_block
 from tallystick.network.proofs.expiry_windows import (
     BYTES_ONLY,
     CLOSED_WINDOW,

@@ -7,9 +7,10 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.common.errors import InvariantError
-from tallystick.contracts import execute_block, state_machine, upgrade
+from tallystick.contracts import state_machine, upgrade
 from tallystick.contracts.invariants import check_pending_outcomes
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
+from tallystick.contracts.state_machine import execute_block
 from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS
 from tallystick.network.proofs.expiry_windows import CLOSED_WINDOW, window_key
 from tallystick.network.proofs.governance_records import (

@@ -6,8 +6,8 @@ Each rejection reason is covered by the scenes in `tests/vectors/levels/instruct
 import pytest
 from msgspec.structs import replace
 
-from tallystick.contracts import id_reservation_ms
 from tallystick.contracts.aml.rule_outcome import REJECT, REPORT
+from tallystick.contracts.deadlines import id_reservation_ms
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.contracts.state import ASSET, asset_key
 from tallystick.network.proofs.pending_records import pending_key

@@ -8,8 +8,8 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
-from tallystick.contracts import execute_block
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, Membership
+from tallystick.contracts.state_machine import execute_block
 from tallystick.network.wire import bls, bounds
 from tallystick.network.wire.genesis import EngineName, Genesis
 from tallystick.network.wire.ids import NodeId, ParticipantId

@@ -6,7 +6,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from tallystick.contracts import check_block, execute_block, id_reservation_ms, id_reuse_cutoff_ms
+from tallystick.contracts.deadlines import id_reservation_ms, id_reuse_cutoff_ms
+from tallystick.contracts.state_machine import check_block, execute_block
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import PaymentId

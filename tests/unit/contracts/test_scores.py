@@ -5,10 +5,10 @@ ignored.
 import pytest
 from msgspec.structs import replace
 
-from tallystick.contracts import check_block
 from tallystick.contracts.aml.rule_outcome import ALLOW, HOLD, REPORT
 from tallystick.contracts.aml.rules.fraud_score import NO_SCORE
 from tallystick.contracts.deadlines import id_reservation_ms
+from tallystick.contracts.state_machine import check_block
 from tallystick.network.proofs.governance_records import (
     SCORES_OFF,
     ScoreRule,

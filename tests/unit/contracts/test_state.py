@@ -6,14 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.common.errors import InvariantError
-from tallystick.contracts import (
-    Account,
-    account_key,
-    asset_key,
-    build_genesis_state,
-    participant_key,
-)
 from tallystick.contracts.aml.rolling_window import BUCKETS, Window
+from tallystick.contracts.genesis_state import build_genesis_state
 from tallystick.contracts.invariants import check_processed_exactly_once, check_supply
 from tallystick.contracts.state import (
     ACCOUNT,
@@ -21,10 +15,14 @@ from tallystick.contracts.state import (
     MEMBERS_KEY,
     PARTICIPANT,
     RULES_KEY,
+    Account,
     Asset,
     BlockResult,
     Participant,
+    account_key,
+    asset_key,
     decode_record,
+    participant_key,
 )
 from tallystick.network.proofs.expiry_windows import ENTRY_BYTES, WINDOWS_KEY
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX, ASSETS_MAX

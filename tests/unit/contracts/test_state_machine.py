@@ -5,7 +5,9 @@ consumed twice.
 import pytest
 from msgspec.structs import replace
 
-from tallystick.contracts import BlockResult, check_block, execute_block, work_of
+from tallystick.contracts.execution_cost import work_of
+from tallystick.contracts.state import BlockResult
+from tallystick.contracts.state_machine import check_block, execute_block
 from tallystick.network.proofs.expiry_windows import OPEN_WINDOW, OpenWindow, window_key
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import Tag

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from tallystick.contracts import check_block
 from tallystick.contracts.deadlines import READY_MS_MAX
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, BlockInput, read_level
+from tallystick.contracts.state_machine import check_block
 from tallystick.network.proofs.receipts import OUTCOME, Status
 from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason

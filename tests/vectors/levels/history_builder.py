@@ -9,9 +9,8 @@ from coincurve import PrivateKey
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
-from tallystick.contracts import BlockResult
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
-from tallystick.contracts.state import read_level
+from tallystick.contracts.state import BlockResult, read_level
 from tallystick.network.wire.bls import SecretKey
 from tallystick.network.wire.genesis import (
     GENESIS,

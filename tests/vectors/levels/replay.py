@@ -16,10 +16,10 @@ from pathlib import Path
 
 import msgspec
 
-from tallystick.contracts import Account, BlockInput, BlockResult, check_block, execute_block
 from tallystick.contracts.genesis_state import build_genesis_state
 from tallystick.contracts.protocol_levels import LEVELS
-from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
+from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, Account, BlockInput, BlockResult
+from tallystick.contracts.state_machine import check_block, execute_block
 from tallystick.contracts.upgrade import build_upgrade_records
 from tallystick.network.proofs.expiry_windows import ENTRY_BYTES
 from tallystick.network.wire.eip712 import Digester, Domain

@@ -9,9 +9,8 @@ from functools import cache
 from types import SimpleNamespace
 from typing import Any, TypeAlias, cast
 
-from tallystick.contracts import Account
 from tallystick.contracts.aml.rolling_window import hours_since_epoch
-from tallystick.contracts.state import read_level
+from tallystick.contracts.state import Account, read_level
 from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS, Finding2
 from tallystick.network.proofs.control_records import CONTROLS_RECORD, CUSTOMER
 from tallystick.network.proofs.governance_records import (

@@ -3,7 +3,7 @@
 from contextlib import closing
 
 from tallystick.deploy.upgrade.confirmation import confirm_upgrade
-from tallystick.deploy.upgrade.plan import UpgradePlan
+from tallystick.deploy.upgrade.consequences import UpgradePlan
 from tallystick.services.database import online_migration
 from tallystick.services.database.read_snapshot import Books
 from tallystick.services.database.upgrade_confirmation import is_confirmation_due

@@ -7,7 +7,7 @@ from sqlalchemy import insert
 
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.upgrade.confirmation import confirm_upgrade
-from tallystick.deploy.upgrade.plan import UpgradePlan
+from tallystick.deploy.upgrade.consequences import UpgradePlan
 from tallystick.deploy.upgrade.unread_rejections import list_unread_rejections
 from tallystick.services.database.migration_runner import has_pending_migrations
 from tallystick.services.database.read_snapshot import Books

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from tallystick.contracts import id_reservation_ms
+from tallystick.contracts.deadlines import id_reservation_ms
 from tallystick.network.proofs import control_records
 from tallystick.network.proofs.control_proofs import controls_from_bytes, verify_controls_proof
 from tallystick.network.proofs.pending_records import pending_key

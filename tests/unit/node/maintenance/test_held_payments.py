@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tallystick.contracts import id_reservation_ms
+from tallystick.contracts.deadlines import id_reservation_ms
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.receipts import Outcome, Status
 from tallystick.network.proofs.state_records import parse_record_name

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from tallystick.contracts import build_genesis_state
+from tallystick.contracts.genesis_state import build_genesis_state
 from tallystick.network.proofs.control_records import CONTROLS, CONTROLS_RECORD, ControlsRecord
 from tallystick.node.core.ledger.certified_state import CertifiedState
 from tallystick.node.core.ledger.write_buffer import WriteBuffer

@@ -4,7 +4,7 @@ separately and on one that catches up on both together.
 
 from msgspec.structs import replace
 
-from tallystick.contracts import id_reservation_ms
+from tallystick.contracts.deadlines import id_reservation_ms
 from tallystick.network.proofs.receipts import OUTCOME
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import Transfer

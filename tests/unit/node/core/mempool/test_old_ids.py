@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.common.errors import OperationalError
-from tallystick.contracts import id_reservation_ms
+from tallystick.contracts.deadlines import id_reservation_ms
 from tallystick.network.proofs.receipts import OUTCOME
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.ledger.ledger import Ledger

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.common.errors import OperationalError
-from tallystick.contracts import id_reuse_cutoff_ms
+from tallystick.contracts.deadlines import id_reuse_cutoff_ms
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import PaymentId

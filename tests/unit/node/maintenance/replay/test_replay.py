@@ -13,7 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.common.errors import OperationalError
-from tallystick.contracts import id_reservation_ms
+from tallystick.contracts.deadlines import id_reservation_ms
 from tallystick.contracts.state import Account
 from tallystick.network.wire.genesis import GENESIS
 from tallystick.node.core.ledger import schema
