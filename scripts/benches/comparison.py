@@ -42,16 +42,26 @@ class Release:
 Samples = Iterable[tuple[Row, float]]
 
 
-def prepare_releases(folder: Path) -> tuple[Release, Release]:
-    """Return the previous release and this checkout, both compiled as an installer would."""
+def install_previous_release(folder: Path) -> str:
+    """Return a Python that imports the previous release, compiled as an installer would."""
     python = unpack_previous_release(folder)
     source = Path(python).parents[2]
     for package in filter(Path.is_symlink, (ROOT / "tallystick").iterdir()):
         for extension in package.rglob("*.so"):  # git does not have the compiled C modules
             shutil.copy(extension, source / extension.resolve().relative_to(ROOT))
-    for tree in source, ROOT:
-        for package in tree / "tallystick", *filter(Path.is_dir, (tree / "tallystick").iterdir()):
-            compileall.compile_dir(package, quiet=1)
+    _compile_source(source)
+    return python
+
+
+def _compile_source(tree: Path) -> None:
+    for package in tree / "tallystick", *filter(Path.is_dir, (tree / "tallystick").iterdir()):
+        compileall.compile_dir(package, quiet=1)
+
+
+def prepare_releases(folder: Path) -> tuple[Release, Release]:
+    """Return the previous release and this checkout, both compiled."""
+    python = install_previous_release(folder)
+    _compile_source(ROOT)
     return (
         Release(PREVIOUS_VERSION, python, folder / "previous"),
         Release("this checkout", CURRENT_PYTHON, folder / "current"),

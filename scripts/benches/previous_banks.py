@@ -7,9 +7,9 @@ import tomllib
 from pathlib import Path
 from typing import Final
 
+from benches.comparison import install_previous_release
 from benches.runner import Result
 from localnet.errors import ScriptError
-from localnet.releases import unpack_previous_release
 
 SWITCHES: Final = ("hold_back_hits", "safe_refunds", "request_approval", "may_wait")
 """The gateway's controls that this release requires, and the previous benchmark leaves off."""
@@ -35,7 +35,7 @@ Path(output).write_text(json.dumps(end_to_end.measure_banks(Path(folder), option
 def measure_previous_banks(folder: Path, options: argparse.Namespace) -> Result:
     """Return what `end_to_end.measure_banks` of the previous release returns."""
     folder.mkdir(parents=True)
-    python = unpack_previous_release(folder)
+    python = install_previous_release(folder)
     banks, output = folder / "banks", folder / "result.json"
     switches = "".join(f"{name} = true\n" for name in SWITCHES)
     values = json.dumps(vars(options), default=str)
