@@ -334,6 +334,10 @@ def test_case_says_why_the_ledger_refused_a_freeze(gateway, monkeypatch):
     async def refuse(drafts):
         return [RejectReason.TOO_MANY_RESTRICTIONS] * len(drafts)
 
+    def list_named_cases():
+        return re.findall(r"case \d+", bank.read_remedies().get("refusals", ""))
+
+    earlier_cases = list_named_cases()  # the tests share this bank
     bank.name(bank.customer(), name)
     bank.publish(name)
     bank.decide(name, "confirm_hit")
@@ -343,7 +347,7 @@ def test_case_says_why_the_ledger_refused_a_freeze(gateway, monkeypatch):
     monkeypatch.undo()
     assert RejectReason.TOO_MANY_RESTRICTIONS.sentence in gateway.close_case(name).text
     assert re.search(r"refused [^.]*1 freeze", bank.sign_in().open("/").text)
-    assert bank.read_remedies()["refusals"].endswith(f" about {bank.name_case(name)}.")
+    assert list_named_cases() == [*earlier_cases, bank.name_case(name)]
     bank.enforce()
     assert gateway.close_case(name).status == 303
 
