@@ -61,7 +61,8 @@ def fork_server_context(modules: Iterable[str]) -> ForkServerContext:
 
 def succeeds_in_fork(function: Callable[[], object]) -> bool:
     """Return whether `function` returns in a fork of this process, which must have one thread."""
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, _GROUP_SIGNALS)  # a fork's hooks would lose one
+    # Python would discard a Ctrl-C that arrives while it runs its fork handlers.
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, _GROUP_SIGNALS)
     if (pid := os.fork()) == 0:
         exit_code = 1
         try:

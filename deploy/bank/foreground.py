@@ -30,7 +30,7 @@ def run_bank(
     """Run one of the bank's instances, by default this machine's, and return the exit code."""
     # The fork keeps the database code out of this process, which runs for months.
     if not succeeds_in_fork(partial(_check_upgrade, folder)):
-        _check_upgrade(folder)
+        _check_upgrade(folder)  # repeated here, to raise its error
     require_new_tokens(folder)
     if instance := select_instance(folder, instance_name):
         os.environ.setdefault(DRAIN_DELAY_VARIABLE, str(DRAIN_DELAY_S))
