@@ -102,7 +102,7 @@ async def _count_unnamed_customers(books: Books, config: FraudConfig, path: Path
 
 
 def _refer_to_officers(cases: Sequence[int]) -> str:
-    """Return a remedy that names these cases. There is none until an alert has been filed."""
+    """Return a remedy that names these cases. A case exists only once its alert is filed."""
     if not cases:
         return "Tell your compliance officers now."
     names = ", ".join(f"case {number}" for number in cases[:NAMED_CASES_MAX])

@@ -135,7 +135,7 @@ def payment_index_range(
 
 
 @lru_cache(maxsize=4)
-def select_legs_at(tables: Tables) -> Select[Any]:
+def select_legs_by_position(tables: Tables) -> Select[Any]:
     """Build the query for the legs of the payments at the parameter `positions`."""
     payments = tables.payments.c
     is_listed = payments.position.in_(bindparam("positions", expanding=True))

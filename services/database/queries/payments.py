@@ -41,7 +41,7 @@ from tallystick.services.database.queries.index_ranges import (
     list_distinct_reasons,
     payment_index_range,
     payment_side_index_range,
-    select_legs_at,
+    select_legs_by_position,
     settled_condition,
     unsettled_condition,
 )
@@ -247,7 +247,7 @@ def load_legs_at(
 
 
 def _read_legs(snapshot: ReadSnapshot, positions: Sequence[int]) -> Sequence[Row[Any]]:
-    query = select_legs_at(snapshot.tables)
+    query = select_legs_by_position(snapshot.tables)
     return snapshot.connection.execute(query, {"positions": positions}).all()
 
 

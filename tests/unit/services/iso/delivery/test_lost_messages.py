@@ -142,7 +142,7 @@ class RestoredBank:
 
 
 @pytest.fixture
-async def restored(fake_ledger, tmp_path):
+async def restored_bank(fake_ledger, tmp_path):
     async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
         await birch.lost_messages.start()
         await announce_and_settle(fake_ledger, alder)
@@ -153,50 +153,52 @@ async def restored(fake_ledger, tmp_path):
         yield RestoredBank(alder, birch)
 
 
-async def test_wait_for_a_lost_message_begins_at_the_restore_if_the_gateway_ran(restored):
-    search = restored.birch.lost_messages
-    await restored.take_over(search)
-    assert await restored.list_hits_after(search, RESTORE_GRACE_MS - 1) == []
-    assert await restored.list_hits_after(search, 1) == ["open"]
+async def test_wait_for_a_lost_message_begins_at_the_restore_if_the_gateway_ran(restored_bank):
+    search = restored_bank.birch.lost_messages
+    await restored_bank.take_over(search)
+    assert await restored_bank.list_hits_after(search, RESTORE_GRACE_MS - 1) == []
+    assert await restored_bank.list_hits_after(search, 1) == ["open"]
 
 
-async def test_wait_for_a_lost_message_begins_when_the_gateway_starts(restored):
-    restored.ledger.now_ms += 6 * RESTORE_GRACE_MS
-    await restored.take_over(search := await restored.start_instance())
-    assert await restored.list_hits_after(search, RESTORE_GRACE_MS - 1) == []
-    assert await restored.list_hits_after(search, 1) == ["open"]
+async def test_wait_for_a_lost_message_begins_when_the_gateway_starts(restored_bank):
+    restored_bank.ledger.now_ms += 6 * RESTORE_GRACE_MS
+    await restored_bank.take_over(search := await restored_bank.start_instance())
+    assert await restored_bank.list_hits_after(search, RESTORE_GRACE_MS - 1) == []
+    assert await restored_bank.list_hits_after(search, 1) == ["open"]
 
 
-async def test_takeover_by_an_older_standby_does_not_restart_the_wait(restored):
-    restored.ledger.now_ms += 6 * RESTORE_GRACE_MS
-    standby, active = await restored.start_instance(), await restored.start_instance()
-    await restored.take_over(active)
-    assert await restored.list_hits_after(active, RESTORE_GRACE_MS // 2) == []
-    await restored.take_over(standby)
-    assert await restored.list_hits_after(standby, RESTORE_GRACE_MS // 2 - 1) == []
-    assert await restored.list_hits_after(standby, 1) == ["open"]
+async def test_takeover_by_an_older_standby_does_not_restart_the_wait(restored_bank):
+    restored_bank.ledger.now_ms += 6 * RESTORE_GRACE_MS
+    standby, active = await restored_bank.start_instance(), await restored_bank.start_instance()
+    await restored_bank.take_over(active)
+    assert await restored_bank.list_hits_after(active, RESTORE_GRACE_MS // 2) == []
+    await restored_bank.take_over(standby)
+    assert await restored_bank.list_hits_after(standby, RESTORE_GRACE_MS // 2 - 1) == []
+    assert await restored_bank.list_hits_after(standby, 1) == ["open"]
 
 
-async def test_standby_that_takes_over_after_the_wait_asks_before_it_opens_a_hit(restored):
-    standby = await restored.start_instance()
-    restored.ledger.now_ms += 6 * RESTORE_GRACE_MS
-    restored.alder.receiver = restored.receiver
-    await restored.take_over(standby)
-    assert await restored.list_hits_after(standby, RESTORE_GRACE_MS) == []
-    assert await restored.birch.index_and_deliver() == 1
+async def test_standby_that_takes_over_after_the_wait_asks_before_it_opens_a_hit(restored_bank):
+    standby = await restored_bank.start_instance()
+    restored_bank.ledger.now_ms += 6 * RESTORE_GRACE_MS
+    restored_bank.alder.receiver = restored_bank.receiver
+    await restored_bank.take_over(standby)
+    assert await restored_bank.list_hits_after(standby, RESTORE_GRACE_MS) == []
+    assert await restored_bank.birch.index_and_deliver() == 1
 
 
-async def test_instances_with_different_start_times_open_one_hit_at_the_earlier_deadline(restored):
+async def test_instances_with_different_start_times_open_one_hit_at_the_earlier_deadline(
+    restored_bank,
+):
     """Both search, as when the older one has not noticed yet that it has lost the lease."""
-    await restored.take_over(older := await restored.start_instance())
-    restored.ledger.now_ms += RESTORE_GRACE_MS // 2
-    await restored.take_over(newer := await restored.start_instance())
-    assert await restored.list_hits_after(older, RESTORE_GRACE_MS // 2 - 1) == []
-    assert await restored.list_hits_after(newer, 1) == []
-    assert await restored.list_hits_after(older, 0) == ["open"]
-    assert await restored.list_hits_after(newer, RESTORE_GRACE_MS) == ["open"]
-    restored.alder.receiver = restored.receiver
-    assert await restored.list_hits_after(newer, lost_messages.RETRY_MS) == ["cleared"]
+    await restored_bank.take_over(older := await restored_bank.start_instance())
+    restored_bank.ledger.now_ms += RESTORE_GRACE_MS // 2
+    await restored_bank.take_over(newer := await restored_bank.start_instance())
+    assert await restored_bank.list_hits_after(older, RESTORE_GRACE_MS // 2 - 1) == []
+    assert await restored_bank.list_hits_after(newer, 1) == []
+    assert await restored_bank.list_hits_after(older, 0) == ["open"]
+    assert await restored_bank.list_hits_after(newer, RESTORE_GRACE_MS) == ["open"]
+    restored_bank.alder.receiver = restored_bank.receiver
+    assert await restored_bank.list_hits_after(newer, lost_messages.RETRY_MS) == ["cleared"]
 
 
 async def test_message_is_requested_for_as_long_as_its_case_is_open(fake_ledger, tmp_path):
