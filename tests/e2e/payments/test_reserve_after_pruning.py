@@ -2,6 +2,7 @@
 
 from localnet.network import LocalNetwork
 from localnet.waiting import TIMEOUT_S, wait_until, wait_until_async
+from tallystick.common.clock import unix_ms
 from tallystick.network.wire.genesis import Parameters
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.payments.reserve_harness import (
@@ -12,6 +13,7 @@ from tests.e2e.payments.reserve_harness import (
     number_payout_files,
 )
 from tests.networks import run_network
+from tests.replication import wait_until_replicated
 from tests.virtual_clock import LIFETIME_S, RETENTION_S, WINDOW_S
 
 __all__ = ["extend_pass_timeouts", "fix_rtgs_time", "number_payout_files"]
@@ -33,18 +35,24 @@ async def test_replay_with_a_new_key_repeats_nothing(tmp_path, clock) -> None:
         height = (await reserve.wallet.replace_keys([signer.key], 1)).height
         reserve.wallet.signer = signer
 
-        config = network.folder / "nodes/bank-a/node.toml"
+        # The ledger's time catches up in several blocks, which are old enough to be pruned at once.
+        # The books must have them before that.
+        files, config = LocalNetwork(network.folder), network.folder / "nodes/bank-a/node.toml"
+        clock.advance(RETENTION_S)
+        advanced_ms = unix_ms()
+        wait_until(lambda: files.status(BANK)["block_time_ms"] >= advanced_ms, "no recent block")
+        wait_until_replicated()
+        network.stop_books()
         network.stop_node(BANK)
         config.write_text(config.read_text().replace("# archive =", "keep_days = 0\narchive ="))
-        clock.advance(RETENTION_S)
         network.start_node(BANK)
-        files = LocalNetwork(network.folder)
         wait_until(lambda: files.status(BANK)["first"] > height, "no pruning", 2 * TIMEOUT_S)
+        network.start_books()
 
         reserve.first.restart(b"")
         rtgs.fund(BANK, "1.00")
 
-        async def is_short() -> bool:  # the books service first reconnects
+        async def is_short() -> bool:  # the books service first catches up
             return "short by 1000.00" in str(await reserve.settle())
 
         await wait_until_async(is_short, "the lost store did not stop the service")
