@@ -9,7 +9,7 @@ nor an HTTP client.
 
 from typing import TYPE_CHECKING
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 """The package version. File formats and the node protocol are versioned separately."""
 
 if TYPE_CHECKING:

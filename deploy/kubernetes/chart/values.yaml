@@ -2,7 +2,7 @@
 # second file. See docs/operations/kubernetes.md.
 
 name: ""  # generated; the prefix of every object, which the settings in the Secrets also contain
-image: ""  # required, such as registry.example/tallystick:0.6.0
+image: ""  # required, such as registry.example/tallystick:0.7.0
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []
 
