@@ -127,6 +127,14 @@ class BankRunner:
             await self._stop(self._services)
             lock.release()
 
+    def describe_problems(self) -> str:
+        """Return the services that are not ready, with their reasons."""
+        return "; ".join(
+            f"{name}: {', '.join(entry.problems or ['no response'])}"
+            for name, entry in self._services.items()
+            if not entry.is_ready
+        )
+
     async def _supervise(self, entry: _Supervised) -> None:
         service = entry.service
         if entry.process is not None and entry.process.exit_code is not None:

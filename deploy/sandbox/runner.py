@@ -156,10 +156,11 @@ class SandboxRunner:
     async def _start_banks(self) -> None:
         self._report("Starting the banks' services…")
         readiness = {bank: asyncio.Event() for bank in (self._sandbox.own, self._sandbox.other)}
+        runners = {}
         for bank, ready in readiness.items():
             report = partial(self._report_event, bank.name)
             report_failure = partial(self._report_event, bank.name, is_failure=True)
-            runner = BankRunner(
+            runner = runners[bank] = BankRunner(
                 bank.folder,
                 report,
                 with_node=False,
@@ -172,8 +173,11 @@ class SandboxRunner:
                 for ready in readiness.values():
                     await ready.wait()
         except TimeoutError:
-            logs = self._sandbox.folder / "*/run/*.log"
-            raise OperationalError(f"the banks are not ready; see {logs}, or use --reset") from None
+            bank = next(bank for bank, ready in readiness.items() if not ready.is_set())
+            raise OperationalError(
+                f"{bank.name} is not ready ({runners[bank].describe_problems()}); see "
+                f"{bank.folder / 'run/*.log'}, or use --reset"
+            ) from None
 
     def _report_event(self, bank: str, event: str, *, is_failure: bool = False) -> None:
         if self._is_serving or is_failure:  # a start reports only failures

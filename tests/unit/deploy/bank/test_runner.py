@@ -97,8 +97,8 @@ class FakeBank:
         return [line.partition(":")[0] for line in self.lines if "started as process" in line]
 
     async def run(self, stop: asyncio.Event, *, with_node: bool = True) -> None:
-        bank_runner = runner.BankRunner(self.folder, self.lines.append, with_node=with_node)
-        await bank_runner.run(stop, lambda: self.lines.append("READY"))
+        self.runner = runner.BankRunner(self.folder, self.lines.append, with_node=with_node)
+        await self.runner.run(stop, lambda: self.lines.append("READY"))
 
     @asynccontextmanager
     async def running(self, **options: bool):
@@ -299,3 +299,10 @@ async def test_service_reopens_its_renamed_log(tmp_path):
     assert (tmp_path / "log.1").read_text() == "old\nfirst\n"
     assert process.describe_exit() == "exited with code 1: second"
     assert process.log.stat().st_mode & 0o777 == 0o600
+
+
+async def test_problems_name_only_the_services_that_are_not_ready(bank):
+    bank.problems[GATEWAY] = ["no node responds", "the outbox is full"]
+    async with bank.running():
+        await bank.wait_for("gateway: not ready")
+        assert bank.runner.describe_problems() == "gateway: no node responds, the outbox is full"
