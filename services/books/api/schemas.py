@@ -12,8 +12,7 @@ from typing import Annotated, Literal, TypeAlias
 from pydantic import StringConstraints
 
 from tallystick.network.proofs import history_entries
-from tallystick.server.http.schemas import Hex
-from tallystick.server.http.schemas import Model as Model  # noqa: PLC0414
+from tallystick.server.http.schemas import Hex, Model
 from tallystick.services.books.api import documents
 from tallystick.services.books.api.struct_models import derived_from, optional_field
 from tallystick.services.database import view_models

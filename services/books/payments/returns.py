@@ -15,10 +15,11 @@ from tallystick.network.proofs.uetr_ids import derive_claim_id, derive_return_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.parameters import parse_path_bytes
+from tallystick.server.http.schemas import Model
 from tallystick.services.books.api.dependencies import read_as_viewer
 from tallystick.services.books.api.route_table import BooksRouteTable
 from tallystick.services.books.api.route_terms import ACCOUNT_REFUSALS, MIN_HEIGHT_PARAM, READERS
-from tallystick.services.books.api.schemas import AsOf, Minor, Model
+from tallystick.services.books.api.schemas import AsOf, Minor
 from tallystick.services.books.api.serializers import serialize_as_of
 from tallystick.services.database.cursor import LedgerPosition, parse_position
 from tallystick.services.database.queries.gaps import require_no_blocking_gap

@@ -13,11 +13,11 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.json_body import parse_json_body
 from tallystick.server.http.middleware import PRINCIPAL
-from tallystick.server.http.schemas import Hex
+from tallystick.server.http.schemas import Hex, Model
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.route_table import BooksRouteTable
 from tallystick.services.books.api.route_terms import LOOKUP_REFUSALS
-from tallystick.services.books.api.schemas import Model, Party
+from tallystick.services.books.api.schemas import Party
 from tallystick.services.books.api.serializers import serialize_party_model
 from tallystick.services.books.people import payee_directory
 from tallystick.services.books.people.payee_directory import DirectoryPayee

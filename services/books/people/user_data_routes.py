@@ -19,11 +19,11 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.json_body import parse_json_body
 from tallystick.server.http.parameters import parse_path_bytes
-from tallystick.server.http.schemas import Hex
+from tallystick.server.http.schemas import Hex, Model
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.route_table import BooksRouteTable
 from tallystick.services.books.api.route_terms import ACCOUNT_REFUSALS, INSTITUTIONS, READERS
-from tallystick.services.books.api.schemas import CursorText, Model, PlaceText
+from tallystick.services.books.api.schemas import CursorText, PlaceText
 from tallystick.services.books.webhooks import subscriptions
 from tallystick.services.books.webhooks.allowlist import validate_webhook_url
 from tallystick.services.books.webhooks.delivery import WebhookSender

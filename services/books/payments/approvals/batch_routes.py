@@ -7,12 +7,11 @@ from pydantic import FailFast, Field
 
 from tallystick.network.wire.errors import bad_field_error
 from tallystick.server.http.json_body import parse_json_body
-from tallystick.server.http.schemas import Hex
+from tallystick.server.http.schemas import Hex, Model
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.query_parameters import parse_int_param
 from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
 from tallystick.services.books.api.route_terms import ACCOUNT_REFUSALS, LOOKUP_REFUSALS
-from tallystick.services.books.api.schemas import Model
 from tallystick.services.books.api.serializers import serialize_as_of
 from tallystick.services.books.payments.approvals import batches
 from tallystick.services.books.payments.approvals.routes import (

@@ -15,7 +15,7 @@ from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.json_body import parse_json_body
-from tallystick.server.http.schemas import Hex
+from tallystick.server.http.schemas import Hex, Model
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.query_parameters import (
     parse_account_param,
@@ -28,7 +28,7 @@ from tallystick.services.books.api.route_terms import (
     LOOKUP_REFUSALS,
     SEARCH_REFUSALS,
 )
-from tallystick.services.books.api.schemas import AsOf, Model
+from tallystick.services.books.api.schemas import AsOf
 from tallystick.services.books.api.serializers import serialize_as_of
 from tallystick.services.books.payments.approvals.actions import SIGNING_RULES, ApprovalActions
 from tallystick.services.database.queries.approvals import (
