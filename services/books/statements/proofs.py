@@ -227,10 +227,10 @@ def _missing_proofs_message(snapshot: ReadSnapshot, stored_proofs: Sequence[Any]
     if not stored_proofs:
         return (
             "No proofs are stored for this account yet. To generate them, call PUT …/proofs with "
-            "this period."
+            "this period, once it has ended."
         )
     first_height, last_height = stored_proofs[0].height, stored_proofs[-1].height
     return (
         f"Proofs for this account are stored only from block {first_height} to block {last_height}. To generate "
-        "more, call PUT …/proofs with this period."
+        "more, call PUT …/proofs with this period, once it has ended."
     )
