@@ -56,7 +56,7 @@ def list_banks(
     """List the banks. The scheme's operator also sees who is offline, short of liquidity or slow,
     and what to bill.
 
-    Each bank's status is verified by proofs. The overview comes from the books service, and needs
+    Each bank's current status is verified by proofs. The overview comes from the books service, and needs
     the scope read:all. Without --token-file, it also tries the folder's tokens/operator.jwt.
     """
     period = _select_period(day, month)
@@ -75,6 +75,9 @@ def list_banks(
     if json:
         document: dict[str, Any] = {"banks": list(map(build_bank_document, banks))}
         show_json(document if overview is None else document | {"overview": overview})
+    elif overview is not None and overview.has_ended:
+        _show_past_statuses(overview)
+        _show_overview(overview)
     else:
         _show_standings(banks)
         if overview is not None:
@@ -138,6 +141,12 @@ def _fetch_overview(reader: WalletOptions, period: str | None) -> NetworkOvervie
 def _show_standings(banks: Sequence[BankStanding]) -> None:
     rows = [(bank.id, bank.name, bank.status, summarize_recovery(bank)) for bank in banks]
     show_table(("id", "name", "status", "key recovery"), rows)
+
+
+def _show_past_statuses(overview: NetworkOverview) -> None:
+    typer.echo(f"Status at the end of {overview.period}")
+    rows = [(bank.id, bank.name, bank.status) for bank in overview.banks]
+    show_table(("id", "name", "status"), rows)
 
 
 def _show_overview(overview: NetworkOverview) -> None:

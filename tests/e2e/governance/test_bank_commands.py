@@ -80,6 +80,10 @@ def test_only_the_operator_gets_the_overview(network: RunningNetwork, tmp_path: 
     assert "Copy the governor's directory.json" in text
     assert "bank-a EUR fundings 1 1,000.00" in " ".join(text.split())
 
+    past = run_cli("bank list --day 2026-01-05 --as regulator").stdout
+    assert past.startswith("Status at the end of 2026-01-05\n")
+    assert "key recovery" not in past  # a column of the current statuses
+
     file = tmp_path / "bill.csv"
     run_cli(f"bank list --month {month} --out {file} --decimal comma --as regulator")
     assert f"{month};no;2;bank-a;" in file.read_text()
