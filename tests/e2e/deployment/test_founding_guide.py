@@ -55,8 +55,6 @@ def parties(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Parties]:
         parties = Parties(machines, tmp_path_factory.mktemp("storage"))
         for who, command in CEREMONY:
             suffix = " <<< y" if "countersign" in command else ""
-            if "charter exchange" in command:  # a hosted governor that runs its own books
-                suffix = " --observer central-bank"
             names = FOUNDERS if who == "every founder" else (who,)
             parties.run_together(names, SHELL_PRELUDE + command.rstrip() + suffix)
         yield parties
