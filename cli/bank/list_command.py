@@ -56,8 +56,9 @@ def list_banks(
     """List the banks. The scheme's operator also sees who is offline, short of liquidity or slow,
     and what to bill.
 
-    Each bank's current status is verified by proofs. The overview comes from the books service, and needs
-    the scope read:all. Without --token-file, it also tries the folder's tokens/operator.jwt.
+    Each bank's current status is verified by proofs. The overview comes from the books service,
+    and needs the scope read:all. Without --token-file, it also tries the folder's
+    tokens/operator.jwt.
     """
     period = _select_period(day, month)
     if not reader.name:  # a test network's folder belongs to no party
