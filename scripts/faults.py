@@ -5,6 +5,7 @@ checkout, and runs the fault's test there. Each test's output is saved in `build
 """
 
 import argparse
+import os
 import re
 import shutil
 import subprocess
@@ -96,6 +97,7 @@ def main() -> int:
     options = parser.parse_args()
     if unknown_names := set(options.names) - faults.keys():
         parser.error(f"unknown faults {sorted(unknown_names)}; choose from {', '.join(faults)}")
+    os.environ["TALLYSTICK_SERVICES"] = "yes"  # or a test with third-party servers is skipped
     LOGS.mkdir(parents=True, exist_ok=True)
     results = set()
     with tempfile.TemporaryDirectory(prefix="faults-") as folder:
