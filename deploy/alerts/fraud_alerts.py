@@ -14,18 +14,19 @@ _ASKED: Final = "sum by (namespace, network, node) (increase(tallystick_scores_t
 FRAUD_ALARMS: Final = (
     AlertRule(
         "FraudDown",
-        Severity.TICKET,
+        Severity.PAGE,
         'up{tallystick="fraud"} == 0',
         60,
         "{{ $labels.node }} is not responding",
-        "No response from {{ $labels.instance }}. Payments are not being scored.",
+        "No response from {{ $labels.instance }}. Unless another instance runs, payments that "
+        "need screening or a score cannot proceed.",
     ),
     AlertRule(
         "FraudNotReady",
-        Severity.TICKET,
+        Severity.PAGE,
         "tallystick_fraud_ready == 0",
         300,
-        "{{ $labels.node }} is not ready to score payments",
+        "{{ $labels.node }} is not ready to screen or score payments",
         "See its /readyz for the reason. It will resume automatically.",
     ),
     AlertRule(

@@ -20,8 +20,8 @@ HUB_ALARMS: Final = (
         'up{tallystick="hub"} == 0',
         60,
         "{{ $labels.node }} is not responding",
-        "No response from {{ $labels.instance }}. This bank's ISO 20022 payments are not "
-        "being processed, and payments from other gateways are delayed.",
+        "No response from {{ $labels.instance }}. Unless another instance runs, this bank's "
+        "ISO 20022 payments are not being processed, and payments from other gateways are delayed.",
     ),
     AlertRule(
         "GatewayNotReady",

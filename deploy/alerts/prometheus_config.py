@@ -65,7 +65,6 @@ INHIBIT_RULES: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     ("FraudDown", ".+", ("network", "node")),
     ("FraudNotReady", "FraudBehind", ("network", "node")),
     ("FraudFeaturesDrift", "FraudScoresDrift", ("network", "node")),
-    ("BooksDatabaseDown", "FraudNotReady", ("network",)),
     ("BooksDatabaseDown", "BooksBehind", ("network", "node")),
     ("NothingSettles", "CutOff|MemberUnreachable|NodeNotReady|BooksBehind", ("network",)),
     ("NothingSettles", "PaymentsDelayed", ("network",)),
