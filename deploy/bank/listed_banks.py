@@ -109,9 +109,12 @@ class Counterparties:
             context.warn(f"{name} cannot be paid until the governor lists it.")
 
     async def publish(self, timeout_s: float) -> None:
-        """Send the bank's own file, and keep the newest documents for the bank's services."""
+        """Send the bank's own file, and keep the newest documents for the bank's services. Without
+        any time, leave the sending to those services.
+        """
         context = self._context
-        for url, cause in (await self.exchange(timeout_s, offers=True)).items():
+        failures = await self.exchange(timeout_s, offers=True)
+        for url, cause in failures.items() if timeout_s else ():
             context.warn(
                 f"The gateway at {url} may lack your file: {cause}. Your services keep offering it."
             )

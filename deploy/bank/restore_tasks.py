@@ -35,11 +35,15 @@ def list_tasks_before_start(
     """Yield the tasks up to the start of the services, in the order in which they are due."""
     path = quote(str(folder.path))
     if path_exists(folder.path / RESTORE_RECORD):
-        message = "Repeat the edits of bank.toml since the backup. Keep the gateway's last account."
+        message = (
+            "Repeat the edits of bank.toml since the backup. The gateway must keep paying from the "
+            "account that it used last."
+        )
         yield warning_finding("settings", message, f"After an edit: tallystick bank setup {path}")
     yield warning_finding("erasures", describe_erasure_task(result, folder.books_config))
     if is_store_replaced and are_postgres(load_books(folder.books_config).database):
-        yield warning_finding("grants", "Grant every role but `analyst` its privileges again.")
+        message = "Repeat your own GRANT statements, including the one for continuous backups."
+        yield warning_finding("grants", message, "The role `analyst` needs none.")
     if path_exists(folder.reserve_config):
         message = "Have the RTGS connector replay the messages since the backup before you start."
         yield warning_finding("reserve", message)

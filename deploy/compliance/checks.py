@@ -58,6 +58,7 @@ BOOKS_LAG_MS_MAX: Final = 120_000
 """An idle network produces a block at least once a minute."""
 READYZ_TIMEOUT_S: Final = 10.0
 NAMED_CASES_MAX: Final = 20
+_LIST_HITS: Final = "tallystick hits list --as OFFICER"
 
 
 class _Validators(Struct):
@@ -184,11 +185,11 @@ class _BankChecks:
             yield warning_finding("embargoes", "No country is embargoed.", remedy)
         if open_count := status.hits["open"] - status.dormant_count:
             message = f"Hits that await a decision: {open_count:,}."
-            yield warning_finding("hits", message, "tallystick hits list --token-file FILE")
+            yield warning_finding("hits", message, _LIST_HITS)
 
     def check_waiting(self, snapshot: ReadSnapshot) -> Iterator[Finding]:
         """Report the payments that wait for officers, and what a restore has left to them."""
-        connection, bank, remedy = snapshot.connection, self._bank, "tallystick hits list"
+        connection, bank, remedy = snapshot.connection, self._bank, _LIST_HITS
         if has_missing_keys(connection):
             message = "Records need keys that the key database lacks. No payment is clear."
             advice = (

@@ -152,7 +152,7 @@ def _render_environment(commands: dict[str, Command]) -> list[str]:
         for name, option in sorted(by_variable.items())
     ]
     return [
-        "Each environment variable sets a command-line option. The command line takes precedence.",
+        "Each variable sets an option of the commands that take `--network`, unless you pass it.",
         render_table(("Variable", "Option", "Description"), rows),
     ]
 
