@@ -133,6 +133,8 @@ def test_guide_prints_its_output_and_delivers_payment(banks: Banks) -> None:
     gateway = tomllib.loads(banks.path("bank-a", "iso/iso.toml").read_text())
     switches = "safe_refunds", "hold_back_hits", "request_approval", "may_wait", "directory"
     assert all(gateway[name] is True for name in switches)
+    books = tomllib.loads(banks.path("bank-a", "books/books.toml").read_text())
+    assert books["time_zone"] == "Europe/Berlin"
     shared = banks.machines["bank-a"].folder.parents[1] / "exchange"
     assert not [*shared.glob("*.bank.json"), *shared.glob("directory.json")]
 
