@@ -280,8 +280,9 @@ class ProductionBank:
                 self.run("approval", "sign", self.layout.approval_file.name, *key_options)
             if approver is None or result["missing_signatures"]["root"]:
                 self.safe.sign(self.layout.approval_file)
-            if approver is not None:
-                self.run("approval", "sign", self.layout.approval_file.name, *approver.key_options)
+            if approver is not None:  # exit code 2: a bank file alone needs only the root keys
+                file = self.layout.approval_file.name
+                self.run("approval", "sign", file, *approver.key_options, exit_code=(0, 2))
         raise ScriptError(f"`tallystick bank setup` did not complete in {self.folder}:\n{output}")
 
     def sign_offline(self, *args: str) -> str:

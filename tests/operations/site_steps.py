@@ -3,6 +3,7 @@
 import json
 import shutil
 import signal
+import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -133,7 +134,9 @@ def move_to_new_address(network: OperatedNetwork) -> None:
     assert network.list_changed_parties(settings) == {bank.name, validator.name}
     parties = network.consortium.parties.values()
     run_concurrently((party for party in parties if party is not validator), approve_addresses)
-    network.production.publish_directory()
+    gateway = tomllib.loads((bank.folder / "bank.toml").read_text())["gateway"]
+    governor = network.production.central_bank
+    governor.run("bank", "amend", bank.name, "--gateway", gateway, "--yes", "--as", governor.name)
     network.production.wait_for_directory([network.production.bank_a])
     network.check_payments()
     assert NEW_HOST in (network.production.central_bank.folder / "node/node.toml").read_text()

@@ -53,7 +53,7 @@ class Release(NamedTuple):
     """The keys of `bank.toml` that later releases added."""
 
 
-ADDED_IN_0_5_0 = "four_eyes", "payers", "treasurers", "readers", "instant"
+ADDED_IN_0_5_0 = "four_eyes", "payers", "treasurers", "readers", "instant", "time_zone"
 RELEASES = {
     PREVIOUS_VERSION: Release(PREVIOUS_COMMIT, 10),
     "0.5.0": Release("c512541", 9, ("safe_refunds",)),
@@ -134,9 +134,11 @@ class Upgrade:
         line = f'people_keys = "{self.network.start_key_database()}"\n'
         self.redundant_bank.edit_settings(lambda text: line + text)
 
-    def restart_nodes(self, parties) -> None:
+    def stop_nodes(self, parties) -> None:
         for party in parties:
             assert party.signal(party.name, signal.SIGTERM) == 0
+
+    def start_nodes(self, parties) -> None:
         for party in parties:
             party.start(party.name)
         for party in parties:
@@ -238,7 +240,8 @@ def upgrade_one_at_a_time(folder: Path, old_python: str) -> None:
         upgrade = Upgrade(traffic)
         upgrade.prepare()
         for party in upgrade.validators:
-            upgrade.restart_nodes([party])
+            upgrade.stop_nodes([party])
+            upgrade.start_nodes([party])
             upgrade.pay(f"node of {party.name}", ["Invoice"])
             party.run("node", "status", "--config", "node/node.toml")
         upgrade.publish_directory()
@@ -262,8 +265,11 @@ def upgrade_one_at_a_time(folder: Path, old_python: str) -> None:
         upgrade.start_governors_books()
         upgrade.finish()
         for bank in traffic.network.banks:
+            settings = tomllib.loads(bank.books_config.read_text())
+            del settings["signers"]  # 0.6.0 would refuse this setting before it opens the database
+            (config := bank.books_config.with_name("old.toml")).write_text(format_toml(settings))
             with pytest.raises(ScriptError, match=r"(newer|later)\s+release"):
-                run_release_command(old_python, "books", "migrate", f"--config={bank.books_config}")
+                run_release_command(old_python, "books", "migrate", f"--config={config}")
 
 
 def upgrade_all_at_once(folder: Path, old_python: str, release: Release) -> None:
@@ -272,10 +278,12 @@ def upgrade_all_at_once(folder: Path, old_python: str, release: Release) -> None
         upgrade.prepare()
         upgrade.add_key_database()
         for bank in banks:
-            bank.back_up()
             upgrade.stop_services(bank)
         traffic.network.central_bank.signal(BOOKS, signal.SIGTERM)
-        upgrade.restart_nodes(upgrade.validators)
+        upgrade.stop_nodes(upgrade.validators)
+        for bank in banks:
+            bank.back_up()
+        upgrade.start_nodes(upgrade.validators)
         assert {party.fetch_status()["level"] for party in upgrade.validators} == {release.level}
         with pytest.raises(ScriptError, match=r"network\s+level\s+raise"):
             upgrade.confirm(banks[0])
