@@ -72,10 +72,11 @@ def send_messages(
     """Submit a file to the running gateway and print the response. Resubmitting the same file never
     pays twice.
 
-    Exit codes: 0 if the payment settled or a report was returned, 1 if the message was rejected or
-    not accepted, 3 if it is still pending or its funds are blocked. A status request exits like its
-    payment. To check a pending message, submit the file again. Only RJCT allows a refund: after an
-    admi.002, request the status.
+    Exit codes: 0 if the payment settled, the recall succeeded or a report was returned, 1 if the
+    message was rejected or not accepted, 3 if it is still pending or its funds are blocked. A
+    status request exits like its payment. To check a pending message, submit the file again. Only
+    RJCT allows a refund: after an admi.002, request the status. If a file has several messages, the
+    exit code covers only the printed responses.
     """
     BOOKS.require()
     from tallystick.hub import MessageRefused, StatusUnknown
@@ -92,10 +93,10 @@ def send_messages(
         advice = "it is safe to resend the file, which is paid at most once"
         typer.echo(f"error: {error}; {advice}", err=True)
         raise typer.Exit(EXIT_PENDING) from None
-    if "<TxSts>RJCT<" in response or "<RjctgPtyRsn>" in response:
+    if any(code in response for code in ("<TxSts>RJCT<", "<Conf>RJCR<", "<RjctgPtyRsn>")):
         raise typer.Exit(EXIT_REJECTED)
     # A resend repeats the BLCK that release 0.6.0 stored for blocked funds.
-    if "<TxSts>PDNG<" in response or "<TxSts>BLCK<" in response:
+    if any(code in response for code in ("<TxSts>PDNG<", "<Conf>PDCR<", "<TxSts>BLCK<")):
         raise typer.Exit(EXIT_PENDING)
 
 

@@ -18,6 +18,10 @@ def build_response(code: str) -> str:
     if code in ("AM05", "AG03"):
         refusal = WRITER, "M-1", code, "Request the status.", UETR, NOW, "A-1", None
         return status_writer.build_rejection_file(*refusal).decode()
+    if code in status_writer.RECALL_STATUS:
+        recall = parse_single_message(sample_document("camt.056.001.08"))
+        resolution = WRITER, recall, 1, code, "NOOR" if code == "RJCR" else None, None, NOW, "A-1"
+        return status_writer.build_recall_resolution(*resolution).decode()
     status = Verdict(BLOCKED).to_status() if code == "blocked" else (code, None, None)
     report = WRITER, parse_single_message(sample_document()), 1, *status, NOW, "A-1"
     return status_writer.build_payment_status_report(*report).decode()
@@ -30,6 +34,9 @@ def build_response(code: str) -> str:
         ("RJCT", 1),
         ("AM05", 1),
         ("ACSC AG03", 1),
+        ("CNCL", 0),
+        ("RJCR", 1),
+        ("PDCR", 3),
         ("PDNG", 3),
         ("ACSC blocked", 3),
         ("ACSC BLCK", 3),
