@@ -27,7 +27,7 @@ FRAUD_ALARMS: Final = (
         "tallystick_fraud_ready == 0",
         300,
         "{{ $labels.node }} is not ready to screen or score payments",
-        "See its /readyz for the reason. It will resume automatically.",
+        "See its /readyz for the reason.",
     ),
     AlertRule(
         "FraudBehind",

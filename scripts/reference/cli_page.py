@@ -152,7 +152,7 @@ def _render_environment(commands: dict[str, Command]) -> list[str]:
         for name, option in sorted(by_variable.items())
     ]
     return [
-        "Each variable sets an option of the commands that take `--network`, unless you pass it.",
+        "These variables give defaults to the wallet commands and the verification commands.",
         render_table(("Variable", "Option", "Description"), rows),
     ]
 
