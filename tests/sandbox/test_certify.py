@@ -101,7 +101,12 @@ FURTHER_BUGS = [
     ),
     ("unknown-account", "enqueue(db, hub.build_return(payment, reason))", "give_up()", "did not"),
     ("instant", "client.answer_offer(message, reason)", "pass", "did not answer"),
-    ("blocked-funds", "report.is_final", "report.status != 'PDNG'", r"-23.25 instead of \+0"),
+    (
+        "blocked-funds",
+        "report.is_final",
+        "(report.is_final or report.reason == 'BLOCKED')",
+        r"-23.25 instead of \+0",
+    ),
 ]
 
 
