@@ -169,9 +169,12 @@ class _BankChecks:
         now_ms = unix_ms()
         bank_options = f"--bank {self._name}{self._config_option}"
         name_lists = [version for version in status.lists if version.is_name_list]
-        if problem := status.describe_problem(now_ms):
+        if fault := status.describe_fault(now_ms):
             steps = status.steps_before_import
-            yield error_finding("lists", problem, steps and f"First {steps}. Then import them.")
+            yield error_finding("lists", fault, steps and f"First {steps}. Then import them.")
+        elif progress := status.describe_progress():
+            remedy = f"tallystick fraud screening status {bank_options}"
+            yield warning_finding("lists", progress, remedy)
         else:
             names = ", ".join(version.name for version in name_lists)
             yield ok_finding("lists", f"The whole directory has been screened against {names}.")

@@ -65,6 +65,10 @@ class BankStatus(NamedTuple):
 
     def describe_problem(self, now_ms: int) -> str:
         """Return why the directory is not known to be screened against the lists, or ""."""
+        return self.describe_fault(now_ms) or self.describe_progress()
+
+    def describe_fault(self, now_ms: int) -> str:
+        """Return what stops the screening until someone acts, or ""."""
         if not any(version.is_name_list for version in self.lists):
             return "No list is in force. Import one with `tallystick fraud screening import`."
         if stale_lists := [version.name for version in self.lists if version.needs_import]:
@@ -74,10 +78,15 @@ class BankStatus(NamedTuple):
             )
         if self.progress is None or now_ms - self.progress.reported_ms > SILENT_MS:
             return "The fraud service is not screening. Start it with `tallystick fraud run`."
-        if self.progress.lists != compute_lists_digest(self.lists):
-            return (
-                "The fraud service has not loaded these lists yet. If this persists, see its log."
-            )
+        is_overdue = abs(now_ms - max(version.imported_ms for version in self.lists)) > SILENT_MS
+        if is_overdue and self.progress.lists != compute_lists_digest(self.lists):
+            return "The fraud service has not loaded these lists. See its log."
+        return ""
+
+    def describe_progress(self) -> str:
+        """Return the work that follows every import, or "" if it is complete."""
+        if self.progress is None or self.progress.lists != compute_lists_digest(self.lists):
+            return "The fraud service has not loaded these lists yet."
         if self.progress.completed_ms is None:
             return f"Rescreening is in progress: {self.progress.screened:,} entries so far."
         return ""
