@@ -29,8 +29,9 @@ root = pathlib.Path(tallystick.__file__).parent
 for package in sys.argv[1:]:
     files = sorted(root.joinpath(*package.split(".")).rglob("*.py"))
     assert files, package
-    # These parts of the node need an extra, whose scenario imports them.
-    skipped = {"export", "ray_workers"} if package == "node.maintenance" else set()
+    # These parts need another extra, whose scenario imports them.
+    optional = {"node.maintenance": {"export", "ray_workers"}, "services.fraud": {"parquet_decoder"}}
+    skipped = optional.get(package, set())
     for file in files:
         parts = file.relative_to(root).with_suffix("").parts
         if not {"migrations", *skipped} & set(parts) and parts[-1] != "__main__":

@@ -136,6 +136,7 @@ def parquet(installation: Installation, _: RunningNetwork) -> None:
         "import pyarrow, pyarrow.parquet as parquet\n"
         "parquet.write_table(pyarrow.table({'amount': [1]}), 'payments.parquet')\n"
         "assert parquet.ParquetFile('payments.parquet').metadata.num_rows == 1\n"
+        "import tallystick.services.fraud.history.parquet_decoder\n"
     )
 
 
