@@ -68,7 +68,7 @@ class BankStatus(NamedTuple):
         return self.describe_fault(now_ms) or self.describe_progress()
 
     def describe_fault(self, now_ms: int) -> str:
-        """Return what stops the screening until someone acts, or ""."""
+        """Return what stops the screening until an operator acts, or ""."""
         if not any(version.is_name_list for version in self.lists):
             return "No list is in force. Import one with `tallystick fraud screening import`."
         if stale_lists := [version.name for version in self.lists if version.needs_import]:
