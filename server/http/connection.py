@@ -51,14 +51,18 @@ class Connection(web.RequestHandler):
         self._error_style = error_style
         self.principal: str | None = None
         """Name of the connection's principal, or None before authentication."""
-        self.is_busy = False
-        """True from the arrival of the request headers until the response is written."""
+        self.request_task: asyncio.Task[Any] | None = None
+        """Runs the current request, from the arrival of its headers until the response is written."""
         self.is_draining = False
         """Whether the next response closes the connection, because the server is shutting down."""
         self.last_used_s = time.monotonic()
 
+    @property
+    def is_busy(self) -> bool:
+        return self.request_task is not None
+
     def mark_busy(self) -> None:
-        self.is_busy = True
+        self.request_task = asyncio.current_task()
 
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
@@ -73,7 +77,7 @@ class Connection(web.RequestHandler):
         try:
             return await super().finish_response(request, resp, start_time)
         finally:
-            self.is_busy = False
+            self.request_task = None
             self.last_used_s = time.monotonic()
 
     def handle_error(

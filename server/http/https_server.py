@@ -129,7 +129,7 @@ class ApiServer:
 
         `/readyz` fails at once, and each response closes its connection. After the drain delay, the
         server stops listening and the application's `on_shutdown` handlers end streams and long
-        polls. Other requests may finish until `drain_s` has passed.
+        polls. Other requests may finish until `drain_s` has passed, and are then cancelled.
         """
         deadline_s = time.monotonic() + drain_s
         self._draining.set()
@@ -144,7 +144,21 @@ class ApiServer:
             ):
                 await self._runner.app.shutdown()
                 await asyncio.sleep(DRAIN_POLL_S)
+        requests = self._list_request_tasks()
         await self._runner.cleanup()
+        for request in requests:
+            if not request.cancelling():  # aiohttp skips a request whose client has disconnected
+                request.cancel()
+        if requests:
+            await asyncio.wait(requests, timeout=CANCEL_S)
+
+    def _list_request_tasks(self) -> list[asyncio.Task[object]]:
+        server = self._runner.server
+        return [
+            connection.request_task
+            for connection in (server.connections if server else ())
+            if isinstance(connection, Connection) and connection.request_task
+        ]
 
     def _list_connections(self) -> list[Connection]:
         server = self._runner.server

@@ -8,12 +8,26 @@ import pytest
 import trustme
 from aiohttp import web
 
+from tallystick.common.background_tasks import cancel_and_wait
 from tallystick.common.errors import OperationalError
 from tallystick.server.http import readiness
 from tallystick.server.http.error_responses import NODE_ERROR_STYLE
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.middleware import MIDDLEWARE, MiddlewareDependencies
 from tests.pauses import ignore_process_pauses
+
+
+async def start_server(handle, *on_shutdown):
+    """Return a server that sends every request to `handle`, and a client for it."""
+    app = web.Application()
+    app[MIDDLEWARE] = MiddlewareDependencies(None, None, None, error_style=NODE_ERROR_STYLE)
+    app.router.add_route("*", "/{name}", handle)
+    app.on_shutdown.extend(on_shutdown)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    trustme.CA().issue_cert("127.0.0.1").configure_cert(context)
+    server = ApiServer(app, context)
+    url = f"https://127.0.0.1:{await server.start('127.0.0.1', 0)}"
+    return server, aiohttp.ClientSession(url, connector=aiohttp.TCPConnector(ssl=False))
 
 
 async def test_stop_drains_requests(monkeypatch):
@@ -38,15 +52,8 @@ async def test_stop_drains_requests(monkeypatch):
         await asyncio.sleep(1.2)  # longer than aiohttp's own shutdown would wait
         yield b"second"
 
-    app = web.Application()
-    app[MIDDLEWARE] = MiddlewareDependencies(None, None, None, error_style=NODE_ERROR_STYLE)
-    app.router.add_route("*", "/{name}", handle)
-    app.on_shutdown.append(end_polls)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    trustme.CA().issue_cert("127.0.0.1").configure_cert(context)
-    server = ApiServer(app, context)
-    url = f"https://127.0.0.1:{await server.start('127.0.0.1', 0)}"
-    async with aiohttp.ClientSession(url, connector=aiohttp.TCPConnector(ssl=False)) as client:
+    server, client = await start_server(handle, end_polls)
+    async with client:
         assert (await client.get("/readyz")).status == 503
         assert (await client.get("/readyz?scope=instance")).status == 200
         poll = asyncio.create_task(client.get("/poll"))
@@ -60,6 +67,33 @@ async def test_stop_drains_requests(monkeypatch):
         assert (await poll).status == 200
         assert await (await upload).read() == b"first second"
         await stopping
+
+
+@pytest.mark.parametrize("has_client_left", [False, True])
+async def test_no_request_outlives_the_server(has_client_left):
+    """It would otherwise use the databases, which are closed next."""
+    arrivals, has_ended = asyncio.Queue(), asyncio.Event()
+
+    async def wait_forever(request):
+        request.protocol.mark_busy()
+        arrivals.put_nowait(request)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0.01)
+            has_ended.set()
+
+    server, client = await start_server(wait_forever)
+    async with client:
+        call = asyncio.create_task(client.get("/wait"))
+        request = await arrivals.get()
+        if has_client_left:
+            call.cancel()
+            while request.transport is not None:
+                await asyncio.sleep(0.01)
+        await server.stop(0)
+        assert has_ended.is_set()
+        await cancel_and_wait(call)
 
 
 async def test_failed_or_hanging_check_gives_a_fixed_cause(monkeypatch):
