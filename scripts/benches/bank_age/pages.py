@@ -28,9 +28,10 @@ USERS = OFFICER, TREASURER, DIRECTORY = "olga-berg", "tara-novak", "payees"
 """A page is measured for the first of these who may see it."""
 CASE_REQUESTS = 5
 _DOWNLOAD = re.compile(
-    r"(/(payments|accounts|rules|statement)/file|/v1/.*/statement|exports/.*|proven|verification)$"
+    r"(/(payments|accounts|rules|statement)/file|/v1/.*/statement|/export|exports/.*|proven"
+    r"|verification)$"
 )
-"""The paths that read all of a period's rows, and so take time for each."""
+"""The paths that read all rows of a period or a case, and so take time for each."""
 _QUERIES = {
     "statement": "?period={day}",
     "stream$": "?from=1",
@@ -59,6 +60,7 @@ class PageVisits:
         self._values = {"account": bank.account, "table": "alerts", "day": str(day)}
 
     def measure_downloads(self) -> Result:
+        self._values["number"] = self._list_busiest_cases()[0]
         paths = self._list_paths() | {"/case-exports/decisions": "/case-exports/decisions"}
         return {label: self._get(path) for label, path in paths.items() if _DOWNLOAD.search(label)}
 
@@ -84,12 +86,17 @@ class PageVisits:
 
     def measure_case_cpu_ms(self) -> float:
         """Return the median CPU time of the busiest customer's most expensive case page."""
+        numbers = self._list_busiest_cases()
+        return max(self._measure_median_cpu_ms(f"/cases/{number}") for number in numbers)
+
+    def _list_busiest_cases(self) -> list[str]:
+        """Return the numbers of the busiest customer's cases."""
         iban, browser = self._order.debtor.iban, self._browsers[OFFICER]
         browser.open("/cases", {"account": iban, "text": "A tip."})  # it may have none yet
         _, body = browser.open(f"/cases?account={iban}")
-        if not (paths := set(re.findall(r'href="(/cases/\d+)"', body.decode()))):
+        if not (numbers := set(re.findall(r'href="/cases/(\d+)"', body.decode()))):
             raise ScriptError("the busiest customer has no case")
-        return max(map(self._measure_median_cpu_ms, paths))
+        return sorted(numbers, key=int)
 
     def _measure_median_cpu_ms(self, path: str) -> float:
         requests = [self._measure_request(OFFICER, path)[1] for _ in range(CASE_REQUESTS)]
