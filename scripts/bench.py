@@ -7,6 +7,9 @@ A benchmark is a function from its command-line arguments to an exit status, wit
 
 import pkgutil
 import sys
+import time
+
+from localnet.process_usage import read_stolen_s_per_core
 
 BENCHES = {
     "all": ("published:main", "every run on the manual's Benchmarks page, in turn"),
@@ -32,6 +35,8 @@ BENCHES = {
 }
 """Each benchmark's function in the package `benches`, and its description."""
 DEFAULT_BENCH = "settling"
+STOLEN_SHARE_MAX = 0.03
+"""A host that takes more of the cores' time is overloaded, and also slows down the rest of it."""
 
 
 def main(words: list[str]) -> int:
@@ -41,7 +46,16 @@ def main(words: list[str]) -> int:
         return 0
     has_name = bool(words) and words[0] in BENCHES
     function, _ = BENCHES[words[0] if has_name else DEFAULT_BENCH]
-    return int(pkgutil.resolve_name(f"benches.{function}")(words[has_name:]))
+    started_s, stolen_before_s = time.monotonic(), read_stolen_s_per_core()
+    exit_code = int(pkgutil.resolve_name(f"benches.{function}")(words[has_name:]))
+    stolen_share = (read_stolen_s_per_core() - stolen_before_s) / (time.monotonic() - started_s)
+    if stolen_share > STOLEN_SHARE_MAX:
+        print(
+            f"bench: the hypervisor took {stolen_share:.0%} of the CPU time, so these figures are "
+            "too pessimistic. Repeat the run on a quieter host.",
+            file=sys.stderr,
+        )
+    return exit_code
 
 
 if __name__ == "__main__":

@@ -28,6 +28,12 @@ def read_tree_cpu_s(pid: int) -> float:
     return sum(ticks) / TICKS_PER_S
 
 
+def read_stolen_s_per_core() -> float:
+    """Return how long the hypervisor has kept the average core waiting since the machine started."""
+    ticks = int(Path("/proc/stat").read_text().split()[8])
+    return ticks / TICKS_PER_S / (os.cpu_count() or 1)
+
+
 def read_pss_mb(pid: int) -> float:
     """Return the resident memory in MB, with each shared page divided among its processes."""
     rollup = Path(f"/proc/{pid}/smaps_rollup").read_text()

@@ -1,6 +1,7 @@
 """Every benchmark loads, and refuses a number that is out of range."""
 
 from argparse import ArgumentParser
+from types import SimpleNamespace
 
 import pytest
 
@@ -31,6 +32,15 @@ def test_all_continues_after_a_failed_run_and_then_fails(monkeypatch, capsys):
     monkeypatch.setattr(published, "list_runs", lambda: ["disk --rate 0", "--list", "skipped"])
     assert bench.main(["all", "--skip", "skipped"]) == 1
     assert capsys.readouterr().out.endswith("1 of 2 runs failed:\n  disk --rate 0\n")
+
+
+@pytest.mark.parametrize(("stolen_s", "is_reported"), [(2, False), (30, True)])
+def test_overloaded_host_is_reported(stolen_s, is_reported, monkeypatch, capsys):
+    monkeypatch.setattr(published, "list_runs", list)
+    monkeypatch.setattr(bench, "time", SimpleNamespace(monotonic=iter([50, 150]).__next__))
+    monkeypatch.setattr(bench, "read_stolen_s_per_core", iter([7, 7 + stolen_s]).__next__)
+    assert bench.main(["all"]) == 0
+    assert (f"the hypervisor took {stolen_s}%" in capsys.readouterr().err) == is_reported
 
 
 @pytest.mark.parametrize(
