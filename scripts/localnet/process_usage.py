@@ -29,7 +29,7 @@ def read_tree_cpu_s(pid: int) -> float:
 
 
 def read_stolen_s_per_core() -> float:
-    """Return how long the hypervisor has kept the average core waiting since the machine started."""
+    """Return how long the hypervisor has kept the average core waiting so far."""
     ticks = int(Path("/proc/stat").read_text().split()[8])
     return ticks / TICKS_PER_S / (os.cpu_count() or 1)
 

@@ -52,7 +52,7 @@ class Connection(web.RequestHandler):
         self.principal: str | None = None
         """Name of the connection's principal, or None before authentication."""
         self.request_task: asyncio.Task[Any] | None = None
-        """Runs the current request, from the arrival of its headers until the response is written."""
+        """Runs the current request, from the arrival of its headers until the response is sent."""
         self.is_draining = False
         """Whether the next response closes the connection, because the server is shutting down."""
         self.last_used_s = time.monotonic()
