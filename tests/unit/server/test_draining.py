@@ -8,6 +8,7 @@ import pytest
 import trustme
 from aiohttp import web
 
+from localnet.waiting import wait_until_async
 from tallystick.common.background_tasks import cancel_and_wait
 from tallystick.common.errors import OperationalError
 from tallystick.server.http import readiness
@@ -89,8 +90,7 @@ async def test_no_request_outlives_the_server(has_client_left):
         request = await arrivals.get()
         if has_client_left:
             call.cancel()
-            while request.transport is not None:
-                await asyncio.sleep(0.01)
+            await wait_until_async(lambda: request.transport is None)
         await server.stop(0)
         assert has_ended.is_set()
         await cancel_and_wait(call)
