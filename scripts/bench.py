@@ -36,7 +36,7 @@ BENCHES = {
 """Each benchmark's function in the package `benches`, and its description."""
 DEFAULT_BENCH = "settling"
 STOLEN_SHARE_MAX = 0.03
-"""A host that takes more of the cores' time is overloaded, and also slows down the rest of it."""
+"""The share of CPU time that the hypervisor may take (steal time) before a run is unreliable."""
 
 
 def main(words: list[str]) -> int:

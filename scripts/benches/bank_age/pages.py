@@ -60,7 +60,7 @@ class PageVisits:
         self._values = {"account": bank.account, "table": "alerts", "day": str(day)}
 
     def measure_downloads(self) -> Result:
-        self._values["number"] = self._list_busiest_cases()[0]
+        self._values["number"] = self._list_case_numbers()[0]
         paths = self._list_paths() | {"/case-exports/decisions": "/case-exports/decisions"}
         return {label: self._get(path) for label, path in paths.items() if _DOWNLOAD.search(label)}
 
@@ -86,10 +86,10 @@ class PageVisits:
 
     def measure_case_cpu_ms(self) -> float:
         """Return the median CPU time of the busiest customer's most expensive case page."""
-        numbers = self._list_busiest_cases()
+        numbers = self._list_case_numbers()
         return max(self._measure_median_cpu_ms(f"/cases/{number}") for number in numbers)
 
-    def _list_busiest_cases(self) -> list[str]:
+    def _list_case_numbers(self) -> list[str]:
         """Return the numbers of the busiest customer's cases."""
         iban, browser = self._order.debtor.iban, self._browsers[OFFICER]
         browser.open("/cases", {"account": iban, "text": "A tip."})  # it may have none yet
