@@ -1,12 +1,11 @@
 """Measure disk use per block and per payment, on a node and in the books service, and project it to
 a year.
 
-LevelDB and SQLite reclaim space lazily, so a copy of each database is compacted before it is
-measured. Empty blocks are measured first, and then the additional space for payments.
+LevelDB and SQLite reclaim space lazily, so each database's live rows are copied to a new one, which
+is measured. Empty blocks are measured first, and then the additional space for payments.
 """
 
 import argparse
-import shutil
 import signal
 import sqlite3
 import tempfile
@@ -44,14 +43,25 @@ def measure_disk_usage(network: LocalNetwork) -> dict[str, int]:
     return {"blocks": height, "payments": settled, "node": node_bytes, "books": books_bytes}
 
 
+def measure_live_bytes(ledger: Path) -> int:
+    """Return the size of a new LevelDB database with the same rows.
+
+    Compacting the original is not enough, because that can keep deleted and overwritten rows.
+    """
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        closing(plyvel.DB(str(ledger))) as source,
+        closing(plyvel.DB(folder, create_if_missing=True)) as copy,
+    ):
+        for key, value in source.iterator():
+            copy.put(key, value)
+        copy.compact_range()
+        return sum(path.stat().st_size for path in Path(folder).glob("*.ldb"))  # without the logs
+
+
 def _measure_database_sizes(network: LocalNetwork, name: str) -> tuple[int, int]:
+    node_bytes = measure_live_bytes(network.node_folder(name) / "data" / "ledger")
     with tempfile.TemporaryDirectory() as folder:
-        copy = Path(folder) / "ledger"
-        shutil.copytree(network.node_folder(name) / "data" / "ledger", copy)
-        database = plyvel.DB(str(copy))
-        database.compact_range()
-        database.close()
-        node_bytes = sum(path.stat().st_size for path in copy.glob("*.ldb"))  # without the logs
         books_copy = Path(folder) / "books.sqlite"
         with closing(sqlite3.connect(network.node_folder(BOOKS) / "books.sqlite")) as connection:
             connection.execute("VACUUM INTO ?", (str(books_copy),))
