@@ -1,5 +1,8 @@
 """A bank screens its directory and its messages, remembers decisions, and can erase a hit."""
 
+import gc
+import weakref
+
 import pytest
 from msgspec.structs import replace
 from prometheus_client import CollectorRegistry, generate_latest
@@ -384,3 +387,19 @@ async def test_importing_a_list_does_not_index_the_others_again(bank, monkeypatc
     party = screening_hits.ScreenedParty("Oskel Varnik", "payee")
     matches = bank.screener.lists[ALDER].find_matches(party)
     assert (indexed, [match.list_name for match in matches]) == (["small"], ["test", "small"])
+
+
+async def test_replaced_index_is_freed_without_a_garbage_collection(bank, parties):
+    """The service's full collections are rare, and skip the lists that it started with."""
+    await bank.publish_list(VARNIK)
+    await bank.run_until_idle()
+    (indexed,) = bank.screener.lists[ALDER].indexed.values()
+    references = weakref.ref(indexed.names), weakref.ref(indexed.phrases)
+    del indexed
+    gc.disable()
+    try:
+        await bank.publish_list(VARNIK, BRINEHOLM)
+        await bank.run_until_idle()
+        assert [reference() for reference in references] == [None, None]
+    finally:
+        gc.enable()
