@@ -174,8 +174,8 @@ class NodeConfig:
     than two cores can serve.
     """
     transactions_per_s: int = 20_000
-    """Transactions per second per principal. The default is three times a network's throughput on
-    two cores, to allow bursts.
+    """Transactions per second per principal. The default is several times a network's throughput
+    on two cores, to allow bursts.
     """
     participant_transactions_per_s: int = 20_000
     """Transactions per second across all principals of one participant."""
